@@ -19,14 +19,19 @@ def render_kinds() -> Iterator[str]:
     tables = FieldTables()
     md.require_described(ENTRY_TYPES, kinds, KINDS_FILE)
     rows = (
-        (f"[`{name}`](#{name})", md.permissions(kind["read"]), md.permissions(kind["write"]))
+        (
+            f"[`{name}`](#{name})",
+            md.permissions(kind["read"]),
+            md.permissions(kind["write"]) if "write" in kind else "Only the leader writes it",
+        )
         for name, kind in kinds.items()
     )
     yield md.table(("Kind", "Permissions to read", "Permissions to write"), rows)
     for name, kind in kinds.items():
         yield f"## {name}"
         yield kind["purpose"]
-        yield md.fenced("hcl", kind["example"])
+        if "example" in kind:
+            yield md.fenced("hcl", kind["example"])
         yield from tables.render(ENTRY_TYPES[name], f"{name}: ")
     yield "## Unsupported kinds"
     refused = ((md.code(name), reason) for name, reason in unsupported.KINDS.items())

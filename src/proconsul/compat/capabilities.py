@@ -93,7 +93,7 @@ class Capability(Flag):
     PRUNING = 1 << 34
     """Enforces the tombstones of the membership record, and retires absent machines (ADR 68)."""
     EDGE = 1 << 35
-    """Binds the routes of API gateways, and stores their later fields and our policies (ADR 70)."""
+    """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
 

@@ -3,6 +3,7 @@ import datetime
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from proconsul.proto import catalog_pb2 as _catalog_pb2
+from proconsul.proto import edge_pb2 as _edge_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -54,7 +55,7 @@ LOCAL: MeshGatewayMode
 REMOTE: MeshGatewayMode
 
 class ConfigEntry(_message.Message):
-    __slots__ = ("kind", "name", "indexes", "mesh", "service_resolver", "ingress_gateway", "service_intentions", "service_defaults", "jwt_provider")
+    __slots__ = ("kind", "name", "indexes", "mesh", "service_resolver", "ingress_gateway", "service_intentions", "service_defaults", "api_gateway", "bound_api_gateway", "tcp_route", "http_route", "inline_certificate", "jwt_provider")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         UNKNOWN: _ClassVar[ConfigEntry.Kind]
@@ -63,6 +64,11 @@ class ConfigEntry(_message.Message):
         INGRESS_GATEWAY: _ClassVar[ConfigEntry.Kind]
         SERVICE_INTENTIONS: _ClassVar[ConfigEntry.Kind]
         SERVICE_DEFAULTS: _ClassVar[ConfigEntry.Kind]
+        INLINE_CERTIFICATE: _ClassVar[ConfigEntry.Kind]
+        API_GATEWAY: _ClassVar[ConfigEntry.Kind]
+        BOUND_API_GATEWAY: _ClassVar[ConfigEntry.Kind]
+        HTTP_ROUTE: _ClassVar[ConfigEntry.Kind]
+        TCP_ROUTE: _ClassVar[ConfigEntry.Kind]
         JWT_PROVIDER: _ClassVar[ConfigEntry.Kind]
     UNKNOWN: ConfigEntry.Kind
     MESH: ConfigEntry.Kind
@@ -70,6 +76,11 @@ class ConfigEntry(_message.Message):
     INGRESS_GATEWAY: ConfigEntry.Kind
     SERVICE_INTENTIONS: ConfigEntry.Kind
     SERVICE_DEFAULTS: ConfigEntry.Kind
+    INLINE_CERTIFICATE: ConfigEntry.Kind
+    API_GATEWAY: ConfigEntry.Kind
+    BOUND_API_GATEWAY: ConfigEntry.Kind
+    HTTP_ROUTE: ConfigEntry.Kind
+    TCP_ROUTE: ConfigEntry.Kind
     JWT_PROVIDER: ConfigEntry.Kind
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +90,11 @@ class ConfigEntry(_message.Message):
     INGRESS_GATEWAY_FIELD_NUMBER: _ClassVar[int]
     SERVICE_INTENTIONS_FIELD_NUMBER: _ClassVar[int]
     SERVICE_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
+    API_GATEWAY_FIELD_NUMBER: _ClassVar[int]
+    BOUND_API_GATEWAY_FIELD_NUMBER: _ClassVar[int]
+    TCP_ROUTE_FIELD_NUMBER: _ClassVar[int]
+    HTTP_ROUTE_FIELD_NUMBER: _ClassVar[int]
+    INLINE_CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
     JWT_PROVIDER_FIELD_NUMBER: _ClassVar[int]
     kind: ConfigEntry.Kind
     name: str
@@ -88,8 +104,13 @@ class ConfigEntry(_message.Message):
     ingress_gateway: IngressGateway
     service_intentions: ServiceIntentions
     service_defaults: ServiceDefaults
+    api_gateway: _edge_pb2.Gateway
+    bound_api_gateway: _edge_pb2.BoundGateway
+    tcp_route: _edge_pb2.TcpRoute
+    http_route: _edge_pb2.HttpRoute
+    inline_certificate: _edge_pb2.InlineCertificate
     jwt_provider: JwtProvider
-    def __init__(self, kind: _Optional[_Union[ConfigEntry.Kind, str]] = ..., name: _Optional[str] = ..., indexes: _Optional[_Union[_catalog_pb2.Indexes, _Mapping]] = ..., mesh: _Optional[_Union[Mesh, _Mapping]] = ..., service_resolver: _Optional[_Union[ServiceResolver, _Mapping]] = ..., ingress_gateway: _Optional[_Union[IngressGateway, _Mapping]] = ..., service_intentions: _Optional[_Union[ServiceIntentions, _Mapping]] = ..., service_defaults: _Optional[_Union[ServiceDefaults, _Mapping]] = ..., jwt_provider: _Optional[_Union[JwtProvider, _Mapping]] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[ConfigEntry.Kind, str]] = ..., name: _Optional[str] = ..., indexes: _Optional[_Union[_catalog_pb2.Indexes, _Mapping]] = ..., mesh: _Optional[_Union[Mesh, _Mapping]] = ..., service_resolver: _Optional[_Union[ServiceResolver, _Mapping]] = ..., ingress_gateway: _Optional[_Union[IngressGateway, _Mapping]] = ..., service_intentions: _Optional[_Union[ServiceIntentions, _Mapping]] = ..., service_defaults: _Optional[_Union[ServiceDefaults, _Mapping]] = ..., api_gateway: _Optional[_Union[_edge_pb2.Gateway, _Mapping]] = ..., bound_api_gateway: _Optional[_Union[_edge_pb2.BoundGateway, _Mapping]] = ..., tcp_route: _Optional[_Union[_edge_pb2.TcpRoute, _Mapping]] = ..., http_route: _Optional[_Union[_edge_pb2.HttpRoute, _Mapping]] = ..., inline_certificate: _Optional[_Union[_edge_pb2.InlineCertificate, _Mapping]] = ..., jwt_provider: _Optional[_Union[JwtProvider, _Mapping]] = ...) -> None: ...
 
 class Mesh(_message.Message):
     __slots__ = ("transparent_proxy", "tls", "http", "meta", "peering", "allow_enabling_permissive_mutual_tls", "hash")

@@ -20,6 +20,11 @@ class Topic(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SERVICE_INTENTIONS: _ClassVar[Topic]
     SERVICE_LIST: _ClassVar[Topic]
     SERVICE_DEFAULTS: _ClassVar[Topic]
+    API_GATEWAY: _ClassVar[Topic]
+    TCP_ROUTE: _ClassVar[Topic]
+    HTTP_ROUTE: _ClassVar[Topic]
+    INLINE_CERTIFICATE: _ClassVar[Topic]
+    BOUND_API_GATEWAY: _ClassVar[Topic]
     JWT_PROVIDER: _ClassVar[Topic]
 UNKNOWN: Topic
 HEALTH: Topic
@@ -30,6 +35,11 @@ INGRESS_GATEWAY: Topic
 SERVICE_INTENTIONS: Topic
 SERVICE_LIST: Topic
 SERVICE_DEFAULTS: Topic
+API_GATEWAY: Topic
+TCP_ROUTE: Topic
+HTTP_ROUTE: Topic
+INLINE_CERTIFICATE: Topic
+BOUND_API_GATEWAY: Topic
 JWT_PROVIDER: Topic
 
 class SubscribeRequest(_message.Message):

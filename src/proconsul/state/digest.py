@@ -21,6 +21,7 @@ from msgspec.structs import astuple, replace
 from proconsul.domain.base import ZERO_TIME, bytes_of, encode, is_byte_field, view_of
 from proconsul.domain.catalog.types import HealthCheck
 from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.mesh.config_entries.kinds import BoundAPIGatewayConfigEntry
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
@@ -92,6 +93,11 @@ def _freeze(t: Tables) -> dict[str, Iterable[bytes]]:
     }
     # A restore drops a configuration without a provider, which Consul 1.3 could store.
     rows["ca_config"] = [item for item in t.ca_config.items() if item[1].provider]
+    # The snapshots of earlier builds lack the services of a bound gateway, which follow from its routes.
+    rows["config_entries"] = (
+        (key, replace(row, services=None) if isinstance(row, BoundAPIGatewayConfigEntry) else row)
+        for key, row in t.config_entries.copy().items()
+    )
     # Consul 1.16 drops a token's type, which only repeats its link to the management policy.
     rows[TOKENS.index] = (
         (secret, replace(token, type="") if token.policies else token)

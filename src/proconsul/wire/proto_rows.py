@@ -155,7 +155,7 @@ def _set_message(message: Any, value: Any) -> None:
             message.seconds, message.nanos = divmod(unix_ns, 10**9)
         case "Struct":
             _set_object(message, value)
-        case "Strings":
+        case "Strings" | "References":
             fill(message, {"Values": value})
         case _:
             fill(message, value)

@@ -84,7 +84,9 @@ def shared_with(entry: c.ConfigEntry) -> set[str]:
 
 
 def has_private_key(entry: c.ConfigEntry) -> bool:
-    """Returns True for a JWT provider whose key can sign tokens."""
+    """Returns True for an inline certificate, and for a JWT provider whose key can sign tokens."""
+    if entry.KIND == c.INLINE_CERTIFICATE:
+        return True
     keys = entry.json_web_key_set if isinstance(entry, c.JWTProviderConfigEntry) else None
     return bool(keys and keys.local and keys.local.has_secret_key())
 

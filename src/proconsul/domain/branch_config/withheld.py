@@ -33,7 +33,8 @@ def write_warning(entry: c.ConfigEntry, branches: Collection[str]) -> str | None
         return None
     named = shared_with(entry)
     if named and has_private_key(entry):
-        return "No branch gets this entry, because it has a secret key. Use a public key."
+        instead = "public key" if entry.KIND == c.JWT_PROVIDER else c.FILE_SYSTEM_CERTIFICATE
+        return f"No branch gets this entry, because it has a secret key. Use a {instead}."
     if unknown := sorted(named - {c.WILDCARD, *branches}):
         return f"Meta.{SHARED_WITH} names {listing(unknown)}, but there is no such branch yet."
     if effect := _effect(entry):
@@ -57,6 +58,8 @@ def new_branch_warnings(entries: Iterable[c.ConfigEntry], branch: str) -> tuple[
 def _effect(entry: c.ConfigEntry) -> str | None:
     """Describes what differs in branches, unless the entry's `Meta` says which of them get it."""
     if SHARED_WITH in (entry.meta or {}):
+        return None
+    if isinstance(entry, c.EdgeEntry):  # A gateway reaches a branch's services without it.
         return None
     fields = _withheld_fields(entry, c.WILDCARD)
     if fields is None:

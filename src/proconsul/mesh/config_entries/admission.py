@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.acl.filtering import require
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.discovery_chain.graph import (
@@ -22,6 +23,8 @@ from proconsul.domain.mesh.discovery_chain.graph import (
 )
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.mesh.config_entries.intentions import require_kind
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
@@ -99,3 +102,19 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
                 "together: simplify or delete entries that refer to it"
             )
         yield
+
+
+def require_certificate_support(context: ServerContext, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if a server would misread a gateway's certificate, or expose a new one's key.
+
+    An existing certificate can always be renewed, and beside Consul's servers their rule for keys applies.
+    """
+    if isinstance(entry, c.APIGatewayConfigEntry) and entry.certificates(c.FILE_SYSTEM_CERTIFICATE):
+        require_kind(context, c.FILE_SYSTEM_CERTIFICATE)
+    if (
+        entry.kind == c.INLINE_CERTIFICATE
+        and context.store.config_entries.find(entry.kind, entry.name) is None
+        and context.raft_servers().has(Capability.OWN_KINDS)
+    ):
+        consequence = "would show the private key to read-only tokens"
+        refuse(context.replicas.refusal_anywhere(Capability.EDGE, consequence))

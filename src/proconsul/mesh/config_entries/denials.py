@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import WRITE, PolicyRules
-from proconsul.domain.errors import MissingPermissionError
-from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS, ConfigEntry
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
+from proconsul.domain.mesh.config_entries.kinds import (
+    BOUND_API_GATEWAY,
+    SERVICE_INTENTIONS,
+    ConfigEntry,
+)
 
 _MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
 
@@ -17,8 +21,12 @@ def read_denied(entry: ConfigEntry) -> MissingPermissionError:
     return MissingPermissionError(f"{_resource(entry)}:read", entry.name)
 
 
-def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> MissingPermissionError:
+def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> PermissionDeniedError:
     """Returns the error for a submitted entry whose `can_write` is False."""
+    if entry.KIND == BOUND_API_GATEWAY:
+        return PermissionDeniedError(
+            "only writeable by controller: change the api-gateway or its routes"
+        )
     if entry.can_write(_MESH_ONLY):
         return MissingPermissionError("mesh:write")
     unreadable = [name for name in entry.related_services() if not authorizer.service_read(name)]

@@ -10,23 +10,18 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.acl.filtering import AclFilter, require
+from proconsul.acl.filtering import require
 from proconsul.compat.capabilities import Capability
-from proconsul.domain import options as o
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
-from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
-from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, to_delete
-from proconsul.domain.mesh.config_entries.resolve import Find, resolve
-from proconsul.domain.mesh.intentions.entries import for_consul
+from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.acme import delete_issued, require_one_account
 from proconsul.mesh.config_entries.admission import (
@@ -35,10 +30,11 @@ from proconsul.mesh.config_entries.admission import (
     check_chain_sizes,
     check_derived_rows,
     check_permissive,
+    require_certificate_support,
     require_for_entries,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
-from proconsul.mesh.config_entries.denials import read_denied, write_denied
+from proconsul.mesh.config_entries.denials import write_denied
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
@@ -47,28 +43,24 @@ from proconsul.mesh.config_entries.intentions import (
     require_kind,
     validate_entry,
 )
+from proconsul.mesh.config_entries.reads import ConfigEntryReads
 from proconsul.mesh.config_entries.replication import replicator
 from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import RequestError, Scanner, read, refuse, with_meta
+from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.intention_migration import migrated_entries
 from proconsul.state.tables import entry_key
-from proconsul.state.watch import QueryResult
 from proconsul.util import unsupported
-from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, filter_rows
 
 
 class ConfigEntries:
-    """Reads and writes the config entries of this datacenter."""
+    """Writes the config entries of this datacenter."""
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._scanner = Scanner(context)
         self._changing_chain = FairSemaphore(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
@@ -84,6 +76,7 @@ class ConfigEntries:
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
         require_datacenter_support(context, entry)
+        require_certificate_support(context, entry)
         check_derived_rows(context.store, entry)
         if self._is_stored(self.refuse_unreadable(request)):
             await context.consistent_read()  # a deposed leader must not confirm a write
@@ -198,106 +191,11 @@ class ConfigEntries:
         deleted = await commit_entry(self._context, replace(request, op=op))
         return ce.ConfigEntryDeleteResponse(deleted or op == c.DELETE)
 
-    async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
-        if request.kind in unsupported.KINDS:
-            # Consul's agents still use what its servers have stored.
-            require(OpaqueEntry(request.kind, request.name).can_read(call.authorizer))
-            listed = await self.list(request, call)
-            named = (row for row in listed.entries if go_lower(row.name) == go_lower(request.name))
-            response = ce.ConfigEntryResponse(entry=next(named, None))
-            return with_meta(self._context, response, listed.index)
-        try:
-            wanted = make(request.kind, request.name)
-        except ConfigEntryError as error:
-            raise RequestError(str(error)) from error
-        if not wanted.can_read(call.authorizer):
-            raise read_denied(wanted)
-
-        def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
-            # The stored entry may spell the name differently.
-            require(entry is None or entry.can_read(call.authorizer))
-            return ce.ConfigEntryResponse(entry=entry)
-
-        query = partial(
-            self._context.store.config_entries.read,
-            lambda find: find(request.kind, request.name),
-            request.kind,
-        )
-        return await read(self._context, request, query, build, until_changed=True)
-
-    async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
-        kind = request.kind
-        if kind and kind not in c.ENTRY_TYPES and kind not in unsupported.KINDS:
-            raise UnknownKindError(kind)
-
-        # A caller may be Consul 1.8, so it gets a later kind only if it names it.
-        hidden = c.LATER_KINDS - {kind}
-
-        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
-            index, entries, watch = self._context.store.config_entries.all(kind)
-            shown = yield from filter_rows(
-                entries,
-                lambda entry: (
-                    entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
-                ),
-            )
-            response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))
-            return acl.result(index, response, watch)
-
-        return await self._scanner.scan(f"List {kind}", request, call, query, until_changed=True)
-
-    async def list_all(
-        self, request: o.DCSpecificRequest, call: Call
-    ) -> ce.IndexedGenericConfigEntries:
-        """Returns the kinds that the caller names, or else those of Consul 1.8, which decodes no others."""
-        store = self._context.store
-        kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
-
-        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedGenericConfigEntries]]:
-            def is_visible(entry: c.ConfigEntry) -> bool:
-                return entry.KIND in kinds and acl.note(entry.can_read(call.authorizer))
-
-            index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
-            stored = store.config_entries.replicated(with_local=True)
-            entries = [*stored.entries]
-            # While Consul 1.8 is a server here, secondaries copy the rows instead.
-            is_migrated = store.intentions.is_migrated
-            if c.SERVICE_INTENTIONS in kinds and (
-                is_migrated or self._context.raft_servers().has(Capability.INTENTION_ENTRIES)
-            ):
-                changed = store.intentions.stored()
-                index = max(index, changed.index)
-                watch = watch.merged(changed.watch)
-                for entry in map(for_consul, migrated_entries(store.tables)):
-                    # Consul skips an entry with an old index, and deleting a row would not raise it.
-                    entries.append(entry if is_migrated else replace(entry, modify_index=index))
-                    yield
-            shown = yield from filter_rows(entries, is_visible)
-            response = ce.IndexedGenericConfigEntries(
-                entries=tuple(shown), opaque=tuple(filter(is_visible, stored.opaque))
-            )
-            return acl.result(index, response, watch)
-
-        return await self._scanner.scan("ListAll", request, call, query)
-
-    async def resolve_service(
-        self, request: m.ServiceConfigRequest, call: Call
-    ) -> ce.ServiceConfigResponse:
-        """Returns the settings for a service's proxy and its upstreams."""
-        call.authorizer.require("service:read", request.name)
-
-        def compute(find: Find) -> ce.ServiceConfigResponse:
-            service = find(c.SERVICE_DEFAULTS, request.name)
-            require(service is None or service.can_read(call.authorizer))
-            return resolve(request, find)
-
-        query = partial(self._context.store.config_entries.read, compute)
-        return await read(self._context, request, query, lambda found: found, until_changed=True)
-
 
 def config_entries(context: ServerContext) -> Subsystem:
     """All of `ConfigEntry` and `DiscoveryChain`. The leader of a secondary copies the primary's entries."""
     entries = ConfigEntries(context)
+    reads = ConfigEntryReads(context)
     chains = DiscoveryChain(context)
     copying = replicator(context)
     return Subsystem(
@@ -309,12 +207,10 @@ def config_entries(context: ServerContext) -> Subsystem:
                 prepare=entries.refuse_unreadable,
             ),
             Endpoint(methods.CONFIG_ENTRY_DELETE, Cost.WRITE, entries.delete),
-            Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, entries.get),
-            Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, entries.list),
-            Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, entries.list_all),
-            Endpoint(
-                methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, Cost.ROWS, entries.resolve_service
-            ),
+            Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, reads.get),
+            Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, reads.list),
+            Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, reads.list_all),
+            Endpoint(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, Cost.ROWS, reads.resolve_service),
             Endpoint(
                 methods.DISCOVERY_CHAIN_GET,
                 Cost.ROWS,

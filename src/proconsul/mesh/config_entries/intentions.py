@@ -95,13 +95,14 @@ def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> 
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if writing this normalised entry of any kind would break an intention.
 
+    The JWT providers that it names must exist.
     To check the deletion of defaults or of a provider, pass an empty entry.
     """
+    require_providers(store, entry)
     concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
     match entry:
         case c.ServiceIntentionsConfigEntry():
             _check_spelling(store, entry)
-            require_providers(store, entry)
             concerned = [entry]
         case c.JWTProviderConfigEntry(json_web_key_set=None):
             require_unused(store, entry.name)

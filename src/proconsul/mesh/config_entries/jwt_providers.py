@@ -1,4 +1,4 @@
-"""The references from intentions to `jwt-provider` entries.
+"""The references from intentions, API gateways and routes to `jwt-provider` entries.
 
 The leader's checks catch mistakes. Safety does not depend on them: a missing provider verifies no token.
 """
@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.kinds import (
+    SERVICE_INTENTIONS,
+    ConfigEntry,
     JWTProviderConfigEntry,
-    ServiceIntentionsConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.resolve import Find
 from proconsul.domain.mesh.intentions.types import Intention
@@ -44,7 +45,7 @@ def providers_for(
     )
 
 
-def require_providers(store: Store, entry: ServiceIntentionsConfigEntry) -> None:
+def require_providers(store: Store, entry: ConfigEntry) -> None:
     """Raises `RequestError` if the entry names a provider that does not exist."""
     for name in sorted(entry.jwt_providers()):
         if _find(store.config_entries.find, name) is None:
@@ -55,12 +56,13 @@ def require_providers(store: Store, entry: ServiceIntentionsConfigEntry) -> None
 
 
 def require_unused(store: Store, provider: str) -> None:
-    """Raises `RequestError` if an intention names the provider."""
-    for entry in store.intentions.stored().value.entries:
+    """Raises `RequestError` if an entry names the provider."""
+    for entry in store.tables.config_entries.values():
         if go_lower(provider) in map(go_lower, entry.jwt_providers()):
+            user = "an intention" if entry.KIND == SERVICE_INTENTIONS else "a gateway"
             raise RequestError(
-                "cannot delete jwt provider config entry referenced by an intention: remove "
-                f"{go_quote(provider)} from the service-intentions {go_quote(entry.name)} first"
+                f"cannot delete jwt provider config entry referenced by {user}: remove "
+                f"{go_quote(provider)} from the {entry.KIND} {go_quote(entry.name)} first"
             )
 
 

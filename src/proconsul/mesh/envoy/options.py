@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry, MeshHttpConfig
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
 from proconsul.mesh.envoy import clusters, relays, tls, tunnels
@@ -43,8 +44,6 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 
 Tracing = HttpConnectionManager.Tracing
-HEADERS_KB_MAX = 8192
-"""Envoy refuses a listener with a higher limit."""
 _KEEPALIVE = {
     "envoy_gateway_remote_tcp_keepalive_time": (clusters.TCP_KEEPIDLE, 32767),
     "envoy_gateway_remote_tcp_keepalive_interval": (clusters.TCP_KEEPINTVL, 32767),

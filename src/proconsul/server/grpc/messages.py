@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.domain.base import encode
-from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
+from proconsul.domain.mesh.config_entries.kinds import BOUND_API_GATEWAY, SERVICE_INTENTIONS
 from proconsul.domain.mesh.intentions.entries import entry_without_datacenters
 from proconsul.proto import subscribe_pb2, valid_utf8
 from proconsul.proto.config_entries_pb2 import ConfigEntry, Permission
@@ -32,8 +34,8 @@ _SUBJECTS = {
     subscribe_pb2.CONNECT: Subject(Topic.CONNECT),
     subscribe_pb2.SERVICE_LIST: Subject(Topic.SERVICE_LIST),
 } | {topic: Subject(Topic.CONFIG_ENTRIES, kind=kind) for kind, topic in KINDS.items()}
-_EMPTY_TOPICS = range(9, 16)
-"""The kinds of API gateways and of Consul Enterprise, which have no effect here."""
+_EMPTY_TOPICS = (14, 15)
+"""The kinds of Consul Enterprise, which have no effect here."""
 
 
 def subject_of(request: subscribe_pb2.SubscribeRequest) -> Subject | None:
@@ -115,6 +117,8 @@ def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool
         event.config_entry.is_delete = is_delete
         if subject.kind == SERVICE_INTENTIONS:
             row = entry_without_datacenters(row)
+        elif subject.kind == BOUND_API_GATEWAY and row.services:
+            row = replace(row, services={key.name: routes for key, routes in row.services.items()})
         _fill_entry(event.config_entry.entry, subject.kind, unpack_text(encode(row)))
     return event.SerializeToString()
 
@@ -124,6 +128,9 @@ def _fill_entry(message: ConfigEntry, kind: str, entry: dict[str, Any]) -> None:
         if not all(covers(Permission.DESCRIPTOR, each) for each in source.get("Permissions") or ()):
             # Without one of its conditions, a permission could allow more or deny less.
             source.update(Action="deny", Permissions=None)
+    for rule in entry.get("Rules") or ():
+        for match in rule["Matches"] or ():
+            match["Method"] = match["Method"].lower()
     body = kind.replace("-", "_")
     fill(message, entry | {"Kind": body})
     fill(getattr(message, body), entry)

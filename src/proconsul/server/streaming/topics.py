@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 from proconsul.acl.filtering import readable_services, sees_service
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE
+from proconsul.domain.mesh.edge.readers import GATEWAY_ENTRIES, gateways_for_consul, with_gateways
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
@@ -62,6 +64,11 @@ class Subject(NamedTuple):
             rows = [] if entry is None else [entry]
         else:
             index, rows, watch = store.config_entries.all(self.kind)
+        stored = store.tables.config_entries.values()
+        if self.kind == INLINE_CERTIFICATE:
+            rows = with_gateways(rows, stored)
+        elif self.kind in GATEWAY_ENTRIES:  # only Consul's agents subscribe to config entries
+            rows = gateways_for_consul(rows, stored, reads_files=False)
         return QueryResult(index, {row.name: row for row in rows}, watch)
 
     def visibility(self, authorizer: Authorizer) -> Callable[[Any], bool]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
+from itertools import combinations
 from typing import Annotated, Self, TypeAlias
 
 from msgspec import UNSET, field
@@ -13,27 +16,65 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.codec.json_view import View, json_view
-from proconsul.domain.fields import Later, Tag, ToJson
-from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
-from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
+from proconsul.domain.fields import Alias, Later, Tag, ToJson
+from proconsul.domain.mesh.config_entries.certificates import (
+    FILE_SYSTEM_CERTIFICATE,
+    INLINE_CERTIFICATE,
+)
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTRequirement,
+    provider_names,
+)
+from proconsul.domain.mesh.config_entries.match_checks import (
+    hostname_problems,
+    jwt_problems,
+    name_problems,
+    string_problems,
+)
+from proconsul.domain.mesh.config_entries.service_router import Uint32
 from proconsul.domain.mesh.config_entries.status import (
     ControlledEntry,
     EdgeEntry,
     ResourceReference,
     with_default_kind,
 )
+from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.util.goquote import go_quote as quote
 
 API_GATEWAY = "api-gateway"
 BOUND_API_GATEWAY = "bound-api-gateway"
+LISTENERS_MAX = 256
+HEADERS_KB_MAX = 8192
+"""Envoy refuses a listener with a higher limit."""
+_PORT_MAX = 65535
+_LISTENER_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 
 
 class APIGatewayTLSConfiguration(GoStruct, frozen=True, gc=False):
-    """A listener uses TLS if it names certificates."""
+    """The certificates of a listener, and what it accepts from clients."""
 
     certificates: list[ResourceReference] | None = None
-    max_version: str = ""
-    min_version: str = ""
+    max_version: Annotated[str, Alias("tls_max_version")] = ""
+    min_version: Annotated[str, Alias("tls_min_version")] = ""
     cipher_suites: list[str] | None = None
+
+    @property
+    def is_enabled(self) -> bool:
+        """True if any field is set. consul-k8s omits a certificate whose secret is missing."""
+        return any((self.certificates, self.min_version, self.max_version, self.cipher_suites))
+
+    def problems(self) -> Iterator[str]:
+        """Yields error messages. A certificate need not exist yet."""
+        for certificate in self.certificates or ():
+            if certificate.kind not in (INLINE_CERTIFICATE, FILE_SYSTEM_CERTIFICATE):
+                yield (
+                    f"unsupported certificate kind: {quote(certificate.kind)}, must be "
+                    f"'{INLINE_CERTIFICATE}' or '{FILE_SYSTEM_CERTIFICATE}'"
+                )
+            if not certificate.name:
+                yield "certificate reference must have a name"
+            yield from name_problems("the Name of a certificate", certificate.name)
+        yield from TlsOptions(self.min_version, self.max_version, self.cipher_suites).problems()
 
 
 class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
@@ -52,7 +93,7 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     tls: APIGatewayTLSConfiguration = APIGatewayTLSConfiguration()
     override: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
     default: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
-    max_request_headers_kb: Annotated[Later[Uint64], Capability.SCHEMA_1_22] = field(
+    max_request_headers_kb: Annotated[Later[Uint32], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )
 
@@ -61,6 +102,39 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
         certificates = with_default_kind(self.tls.certificates, INLINE_CERTIFICATE)
         tls = replace(self.tls, certificates=certificates)
         return replace(self, protocol=self.protocol.lower(), tls=tls)
+
+    def jwt_requirements(self) -> list[IntentionJWTRequirement]:
+        """Returns those of `override` and `default` that name a provider."""
+        required = (policy.jwt for policy in (self.override, self.default) if policy)
+        return [jwt for jwt in required if jwt and jwt.providers]
+
+    def problems(self) -> Iterator[str]:
+        """Yields the error messages that do not depend on other listeners."""
+        where = f"listener {quote(self.name)}"
+        if self.protocol not in ("http", "tcp"):
+            yield f"unsupported listener protocol {quote(self.protocol)}, must be one of 'tcp', or 'http'"
+        if self.protocol == "tcp" and self.hostname:
+            yield "hostname specification is not supported when using TCP"
+        if not 0 < self.port <= _PORT_MAX:
+            yield f"listener port {self.port} not in the range 1-{_PORT_MAX}"
+        if self.hostname:
+            yield from hostname_problems(self.hostname)
+        yield from self.tls.problems()
+        if self.protocol == "tcp" and (self.jwt_requirements() or self.max_request_headers_kb):
+            yield f"{where} needs the protocol http for JWT and MaxRequestHeadersKB"
+        if (self.max_request_headers_kb or 0) > HEADERS_KB_MAX:
+            yield f"{where}: MaxRequestHeadersKB must be at most {HEADERS_KB_MAX}"
+        for jwt in self.jwt_requirements():
+            yield from jwt_problems(where, jwt)
+
+    def can_share_port(self, other: APIGatewayListener) -> bool:
+        """Returns True if one socket can serve both listeners, and tell their requests apart."""
+        return (
+            self.protocol == other.protocol == "http"
+            and self.hostname.lower() != other.hostname.lower()
+            and self.tls.is_enabled == other.tls.is_enabled
+            and (self.max_request_headers_kb or 0) == (other.max_request_headers_kb or 0)
+        )
 
 
 class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
@@ -77,8 +151,65 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
         return replace(super().normalize(), listeners=listeners)
 
     @override
+    def problems(self) -> Iterator[str]:
+        yield from name_problems("Name", self.name)
+        yield from super().problems()
+        listeners = self.listeners or []
+        if not listeners:
+            yield "api gateway must have at least one listener"
+        if len(listeners) > LISTENERS_MAX:
+            yield f"api gateway must have at most {LISTENERS_MAX} listeners"
+        yield from _listener_name_problems([listener.name for listener in listeners])
+        for first, second in combinations(listeners, 2):
+            if first.port == second.port and not first.can_share_port(second):
+                yield (
+                    f"listeners {quote(first.name)} and {quote(second.name)} cannot be merged: to share a "
+                    "port, they need the protocol http, different hostnames, the same MaxRequestHeadersKB, "
+                    "and TLS on both or neither"
+                )
+        for listener in listeners:
+            yield from listener.problems()
+
+    def certificates(self, kind: str) -> set[str]:
+        """Returns the names of the certificates of one kind that the listeners refer to."""
+        return {
+            certificate.name
+            for listener in self.listeners or ()
+            for certificate in listener.tls.certificates or ()
+            if certificate.kind == kind
+        }
+
+    @override
+    def jwt_providers(self) -> set[str]:
+        required = (jwt for listener in self.listeners or () for jwt in listener.jwt_requirements())
+        return {name for jwt in required for name in provider_names(jwt)}
+
+    @override
     def can_read(self, authorizer: Authorizer) -> bool:
         return authorizer.service_read(self.name)
+
+
+def _listener_name_problems(names: list[str]) -> Iterator[str]:
+    for at, name in enumerate(names):
+        yield from string_problems(f"Listeners[{at}].Name", name)
+        if not re.fullmatch(_LISTENER_NAME, name):
+            yield (
+                f"listener name {quote(name)} is invalid, must be at least 1 character and contain only "
+                "letters, numbers, or dashes, in lower case"
+            )
+        if name in names[:at]:
+            yield f"found multiple listeners with the name {quote(name)}"
+
+
+def parent_problems(parents: list[ResourceReference]) -> Iterator[str]:
+    """Yields what is wrong with the parents of a route. They need not exist yet."""
+    for at, parent in enumerate(parents):
+        if parent.kind not in ("", API_GATEWAY):
+            yield f"unsupported parent kind: {quote(parent.kind)}, must be '{API_GATEWAY}'"
+        yield from name_problems(f"Parents[{at}].Name", parent.name)
+        yield from string_problems(f"Parents[{at}].SectionName", parent.section_name)
+    if len(set(parents)) < len(parents):
+        yield "route parents must be unique"
 
 
 class BoundAPIGatewayListener(GoStruct, frozen=True, gc=False):
@@ -105,7 +236,11 @@ class BoundAPIGatewayConfigEntry(EdgeEntry, frozen=True, gc=False):
     NEEDS = Capability.SCHEMA_1_16
 
     listeners: Annotated[list[BoundAPIGatewayListener] | None, Tag.KEEP_EMPTY] = None
-    services: Annotated[RoutesByService | None, Tag.KEEP_EMPTY, ToJson(_services_view)] = None
+    services: Annotated[
+        RoutesByService | None, Tag.KEEP_EMPTY, Tag.NO_FILTER, ToJson(_services_view)
+    ] = None
+    hash: Annotated[Uint64, Tag.NO_JSON, Tag.NO_FILTER, Tag.NO_COMPARE] = 0
+    """Only Consul sets it. It is declared because merging an unknown field would empty `services`."""
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import re
+from collections.abc import Iterator
+from typing import Annotated, Self
 
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.config_entries.match_checks import (
+    name_problems,
+    string_problems,
+)
 from proconsul.domain.mesh.config_entries.status import EdgeEntry
 
 INLINE_CERTIFICATE = "inline-certificate"
 FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
+_PEM_CERTIFICATE = r"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----\s*"
 
 
 class InlineCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
@@ -25,8 +33,29 @@ class InlineCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     private_key: Annotated[str, Tag.KEEP_EMPTY] = ""
 
     @override
+    def __repr__(self) -> str:
+        """Keeps the key out of logs and tracebacks."""
+        return f"{type(self).__name__}(name={self.name!r}, modify_index={self.modify_index})"
+
+    @override
+    def problems(self) -> Iterator[str]:
+        # It loads the X.509 library.
+        from proconsul.domain.mesh.config_entries.key_pairs import key_pair_problems
+
+        yield from name_problems("Name", self.name)
+        yield from super().problems()
+        yield from key_pair_problems(self.certificate, self.private_key)
+
+    def without_key(self) -> Self:
+        """Returns the public part. Consul also accepts a file with the key in it as the certificate."""
+        chain = "".join(re.findall(_PEM_CERTIFICATE, self.certificate))
+        return replace(self, certificate=chain, private_key="")
+
+    @override
     def can_read(self, authorizer: Authorizer) -> bool:
-        """Returns True if the token may read all private keys. Replication has `acl:write`."""
+        """The key needs `mesh:write`, or `acl:write` as in replication. `edge.readers` adds the gateways."""
+        if self == self.without_key():
+            return authorizer.mesh_read()
         return authorizer.mesh_write() or (authorizer.mesh_read() and authorizer.acl_write())
 
 
@@ -38,3 +67,12 @@ class FileSystemCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
 
     certificate: str = ""
     private_key: str = ""
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from name_problems("Name", self.name)
+        yield from super().problems()
+        for field, path in (("Certificate", self.certificate), ("PrivateKey", self.private_key)):
+            if not path.startswith("/") or path.endswith("/"):
+                yield f"{field} must be the absolute path of a file on the gateway's machine"
+            yield from string_problems(field, path)

@@ -120,6 +120,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
         """Returns the services whose discovery chains this entry leads to."""
         return set()
 
+    def jwt_providers(self) -> set[str]:
+        """Returns the names of the `jwt-provider` entries that this entry refers to."""
+        return set()
+
     def linked_names(self) -> Iterator[tuple[str, str]]:
         """Yields (field, value) of the services, datacenters and paths from which Envoy's names are made."""
         return iter(())

@@ -10,6 +10,8 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.util import unsupported
 
+_SET_BY_SERVERS = frozenset({"CreateIndex", "ModifyIndex", "Hash"})
+
 
 def make(kind: str, name: str) -> c.ConfigEntry:
     """Returns an empty entry. Raises `ConfigEntryError` for an unknown kind."""
@@ -36,7 +38,7 @@ def from_map(raw: Any) -> c.ConfigEntry:
     if not isinstance(kind, str):
         raise ConfigEntryError("Kind value in payload is not a string")
     entry, unused = weak_decode(raw, type(make(kind, "")))
-    problems = [_invalid_key(key) for key in unused if key not in {"CreateIndex", "ModifyIndex"}]
+    problems = [_invalid_key(key) for key in unused if key not in _SET_BY_SERVERS]
     if problems:
         raise ConfigEntryError(multierror(problems))
     return entry

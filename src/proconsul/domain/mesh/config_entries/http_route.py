@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated, Self
 
 from msgspec import UNSET, field
@@ -9,11 +10,21 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.base import GoStruct, Int64, Uint64
-from proconsul.domain.fields import Later, Tag
-from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.codec.json_view import View
+from proconsul.domain.fields import Later, Tag, ToJson
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, parent_problems
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
-from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
+from proconsul.domain.mesh.config_entries.http_route_checks import rule_problems, size_problems
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTRequirement,
+    provider_names,
+)
+from proconsul.domain.mesh.config_entries.match_checks import (
+    hostname_problems,
+    name_problems,
+)
+from proconsul.domain.mesh.config_entries.service_router import Uint32
 from proconsul.domain.mesh.config_entries.status import (
     ControlledEntry,
     ResourceReference,
@@ -62,9 +73,9 @@ class URLRewrite(GoStruct, frozen=True, gc=False):
 class RetryFilter(GoStruct, frozen=True, gc=False):
     """When the gateway repeats a request."""
 
-    num_retries: Uint64 = 0
+    num_retries: Uint32 = 0
     retry_on: list[str] | None = None
-    retry_on_status_codes: list[Uint64] | None = None
+    retry_on_status_codes: list[Uint32] | None = None
     retry_on_connect_failure: bool = False
 
 
@@ -75,10 +86,17 @@ class TimeoutFilter(GoStruct, frozen=True, gc=False):
     idle_timeout_ns: Int64 = 0
 
 
+def _headers_view(filters: list[HTTPHeaderModifiers] | None) -> list[View] | None:
+    """Unlike in routers, Consul's JSON has the empty fields here."""
+    if filters is None:
+        return None
+    return [{"Add": row.add, "Remove": row.remove, "Set": row.set} for row in filters]
+
+
 class HTTPFilters(GoStruct, frozen=True, gc=False):
     """What happens to a request on its way to the service."""
 
-    headers: list[HTTPHeaderModifiers] | None = None
+    headers: Annotated[list[HTTPHeaderModifiers] | None, ToJson(_headers_view)] = None
     url_rewrite: URLRewrite | None = field(default=None, name="URLRewrite")
     retry_filter: Annotated[Later[RetryFilter], Capability.SCHEMA_1_22] = UNSET
     timeout_filter: Annotated[Later[TimeoutFilter], Capability.SCHEMA_1_22] = UNSET
@@ -90,7 +108,7 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
 class HTTPResponseFilters(GoStruct, frozen=True, gc=False):
     """What happens to a response on its way back."""
 
-    headers: list[HTTPHeaderModifiers] | None = None
+    headers: Annotated[list[HTTPHeaderModifiers] | None, ToJson(_headers_view)] = None
 
 
 class HTTPService(GoStruct, frozen=True, gc=False):
@@ -136,3 +154,23 @@ class HTTPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
             parents=with_default_kind(self.parents, API_GATEWAY),
             rules=self.rules and [rule.normalize() for rule in self.rules],
         )
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from name_problems("Name", self.name)
+        yield from size_problems(self)
+        for host in self.hostnames or ():
+            yield from hostname_problems(host)
+        yield from parent_problems(self.parents or [])
+        yield from super().problems()
+        for at, rule in enumerate(self.rules or ()):
+            yield from rule_problems(f"Rule[{at}]", rule.normalize())
+
+    @override
+    def jwt_providers(self) -> set[str]:
+        return {
+            name
+            for rule in self.rules or ()
+            for filters in (rule.filters, *(service.filters for service in rule.services or ()))
+            for name in provider_names(filters.jwt)
+        }

@@ -190,5 +190,5 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
 LATER_KINDS = frozenset(kind for kind, struct in ENTRY_TYPES.items() if struct.NEEDS)
 """The kinds that Consul 1.8 cannot decode."""
-LOCAL_KINDS = frozenset({EXPORTED_SERVICES})
+LOCAL_KINDS = frozenset({EXPORTED_SERVICES, BOUND_API_GATEWAY})
 """The kinds that belong to the datacenter in which they were written, and are never replicated (ADR 46)."""

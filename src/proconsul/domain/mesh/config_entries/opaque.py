@@ -48,7 +48,7 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
         if self.kind == JWT_PROVIDER and not authorizer.secret_keys_read():
             return False
         if self.kind in ENTRY_TYPES:
-            return ENTRY_TYPES[self.kind](name=self.name).can_read(authorizer)
+            return decode_large(self.struct, ENTRY_TYPES[self.kind]).can_read(authorizer)
         return authorizer.mesh_read()
 
     def canonical(self) -> OpaqueEntry:

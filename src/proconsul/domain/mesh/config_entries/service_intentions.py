@@ -5,7 +5,6 @@ Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Self
 
@@ -19,14 +18,12 @@ from proconsul.domain.base import NIL, GoStruct, Int64
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.fields import Alias, Later, Tag
-from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     WILDCARD,
     ConfigEntry,
     meta_problems,
 )
-from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     ALLOW,
     DENY,
@@ -40,6 +37,14 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     provider_names,
     shuts_out,
 )
+from proconsul.domain.mesh.config_entries.match_checks import (
+    MATCHED_HEADER,
+    METHODS,
+    STRING_BYTES_MAX,
+    jwt_problems,
+    regex_problems,
+    string_problems,
+)
 from proconsul.domain.mesh.source_names import ALL_BRANCHES, is_source_datacenter, with_datacenter
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -50,10 +55,6 @@ REPEATED_DENIAL_CHARS_MAX = 64 * 1024
 """In Envoy's rules, each allowing permission repeats the denials before it. This limits their strings for
 one source. Envoy's patterns are up to 50 times as long."""
 _DENIAL_CHARS_MIN = 16
-_STRING_BYTES_MAX = 512
-METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
-_HEADER_NAME = re.compile(f":?{HEADER_NAME.pattern}")
-"""A token of RFC 9110, or a pseudo-header of HTTP/2."""
 
 
 class SourceIntention(GoStruct, frozen=True, gc=False):
@@ -107,6 +108,7 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         default=None, name="JWT"
     )
 
+    @override
     def jwt_providers(self) -> set[str]:
         """Returns the names of the `jwt-provider` entries that this entry needs."""
         sources = self.sources or ()
@@ -136,7 +138,7 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from _service_problems("", self)
-        yield from _jwt_problems("JWT", self.jwt)
+        yield from jwt_problems("JWT", self.jwt)
         if not self.sources:
             yield "At least one source is required"
         seen: set[tuple[str, str]] = set()
@@ -217,7 +219,7 @@ def _service_problems(
 ) -> Iterator[str]:
     if not service.name:
         yield f"{prefix}Name is required"
-    yield from _string_problems(f"{prefix}Name", service.name)
+    yield from string_problems(f"{prefix}Name", service.name)
     if service.name != WILDCARD and WILDCARD in service.name:
         yield f"{prefix}Name: wildcard character '*' cannot be used with partial values"
     for key, value in (("Namespace", service.namespace), ("Partition", service.partition)):
@@ -227,7 +229,7 @@ def _service_problems(
 
 def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
     yield from _service_problems(f"{where}.", source)
-    yield from _string_problems(f"{where}.Peer", source.peer)
+    yield from string_problems(f"{where}.Peer", source.peer)
     if WILDCARD in source.peer:
         yield f"{where}.Peer: cannot use wildcard '*' in peer"
     if source.sameness_group:
@@ -240,8 +242,8 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
         yield f"{where}.Datacenter is required for its Type: an older client or agent may have dropped it"
     if source.type not in (SOURCE_CONSUL, SOURCE_DATACENTER):
         yield f"{where}.Type must be set to 'consul'"
-    if len(source.description.encode("utf-8", "surrogateescape")) > _STRING_BYTES_MAX:
-        yield f"{where}.Description exceeds maximum length {_STRING_BYTES_MAX}"
+    if len(source.description.encode("utf-8", "surrogateescape")) > STRING_BYTES_MAX:
+        yield f"{where}.Description exceeds maximum length {STRING_BYTES_MAX}"
     if source.permissions and source.action:
         yield f"{where}.Action must be omitted if Permissions are specified"
     if not source.permissions and source.action not in (ALLOW, DENY):
@@ -251,7 +253,7 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
 def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:
     if permission.action not in (ALLOW, DENY):
         yield f"{where}.Action must be set to 'allow' or 'deny'"
-    yield from _jwt_problems(f"{where}.JWT", permission.jwt)
+    yield from jwt_problems(f"{where}.JWT", permission.jwt)
     if permission.action == DENY and provider_names(permission.jwt):
         yield f"{where}.JWT needs the Action 'allow', since a caller could avoid a denial by sending no token"
     http = permission.http
@@ -265,25 +267,13 @@ def _permission_problems(where: str, permission: IntentionPermission) -> Iterato
     if not (paths or http.header or http.methods):
         yield f"{where} should not be empty"
     for key, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
-        yield from _string_problems(f"{where}.{key}", path)
+        yield from string_problems(f"{where}.{key}", path)
         if path and not path.startswith("/"):
             yield f"{where}.{key} doesn't start with '/': {quote(path)}"
-    yield from _regex_problems(f"{where}.PathRegex", http.path_regex)
+    yield from regex_problems(f"{where}.PathRegex", http.path_regex)
     for at, header in enumerate(http.header or ()):
         yield from _header_problems(f"{where}.Header[{at}]", header)
     yield from _method_problems(f"{where}.Methods", http.methods or [])
-
-
-def _jwt_problems(where: str, jwt: IntentionJWTRequirement | None) -> Iterator[str]:
-    for provider in (jwt and jwt.providers) or ():
-        if not provider.name:
-            yield f"{where}: JWT provider name is required"
-        for claim in provider.verify_claims or ():
-            if not claim.path or not all(claim.path):
-                yield f"{where}: each of VerifyClaims needs a Path without empty parts"
-            yield from _string_problems(
-                f"{where}: a claim", "".join((*(claim.path or ()), claim.value))
-            )
 
 
 def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
@@ -297,29 +287,12 @@ def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
 def _header_problems(where: str, header: IntentionHTTPHeaderPermission) -> Iterator[str]:
     if not header.name:
         yield f"{where} missing required Name field"
-    if _HEADER_NAME.fullmatch(header.name) is None:
+    if MATCHED_HEADER.fullmatch(header.name) is None:
         yield f"{where}.Name is not the name of an HTTP header: {quote(header.name[:64])}"
     strings = (header.exact, header.prefix, header.suffix, header.contains)
     if sum(map(bool, (header.present, header.regex, *strings))) != 1:
         yield f"{where} should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex"
     if header.ignore_case and not any(strings):
         yield f"{where} should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase"
-    yield from _string_problems(where, "".join(strings))
-    yield from _regex_problems(f"{where}.Regex", header.regex)
-
-
-def _regex_problems(where: str, regex: str) -> Iterator[str]:
-    if not regex:
-        return
-    yield from _string_problems(where, regex)
-    try:
-        check_for_envoy(regex)
-    except RegexpError as error:
-        yield f"{where} must be a regular expression of RE2: {error}"
-
-
-def _string_problems(where: str, value: str) -> Iterator[str]:
-    if len(value.encode("utf-8", "replace")) > _STRING_BYTES_MAX:
-        yield f"{where} exceeds maximum length {_STRING_BYTES_MAX}"
-    if not value.isprintable():
-        yield f"{where} must contain only printable characters"
+    yield from string_problems(where, "".join(strings))
+    yield from regex_problems(f"{where}.Regex", header.regex)

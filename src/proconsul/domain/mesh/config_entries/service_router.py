@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.headers import HeaderChanges
 from proconsul.util.goquote import go_quote as quote
 
 SERVICE_ROUTER = "service-router"
-_RETRY_CONDITIONS = (
+RETRY_CONDITIONS = (
     "5xx", "gateway-error", "reset", "connect-failure", "envoy-ratelimited", "retriable-4xx",
     "refused-stream", "cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable",
 )  # fmt: skip
@@ -124,10 +124,10 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
                     "PathExact or PathPrefix"
                 )
             for condition in destination.retry_on or ():
-                if condition not in _RETRY_CONDITIONS:
+                if condition not in RETRY_CONDITIONS:
                     yield (
                         f"Route[{at}] contains an invalid retry condition: {quote(condition)}: "
-                        f"use {', '.join(_RETRY_CONDITIONS)}"
+                        f"use {', '.join(RETRY_CONDITIONS)}"
                     )
             yield from destination.header_problems(f"Route[{at}]")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated, Self
 
 from msgspec.structs import replace
@@ -10,7 +11,10 @@ from typing_extensions import override
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
-from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, parent_problems
+from proconsul.domain.mesh.config_entries.match_checks import (
+    name_problems,
+)
 from proconsul.domain.mesh.config_entries.status import (
     ControlledEntry,
     ResourceReference,
@@ -38,3 +42,13 @@ class TCPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
     @override
     def normalize(self) -> Self:
         return replace(super().normalize(), parents=with_default_kind(self.parents, API_GATEWAY))
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from name_problems("Name", self.name)
+        if len(self.services or ()) > 1:
+            yield "tcp-route currently only supports one service"
+        yield from parent_problems(self.parents or [])
+        yield from super().problems()
+        for service in self.services or ():
+            yield from name_problems("Service[0], Name", service.name)

@@ -11,10 +11,15 @@ from proconsul.domain.enrolment.machines import (
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.removal import Exposure
+from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE
 from proconsul.server.context import ServerContext
 
 MACHINES_NAMED_MAX = 20
 _AGENT_SIGNER = "A signing key of the agents' CA, which can make certificates for any datacenter."
+_PUBLIC_CERTIFICATES = Exposure(
+    "The private keys of the API gateways' certificates. Replace them, and revoke the old ones.",
+    (f"proconsul config list -kind {INLINE_CERTIFICATE}",),
+)
 
 
 def _was_full_member(context: ServerContext, datacenter: str) -> bool:
@@ -187,6 +192,8 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
                 "proconsul acl token delete -id ACCESSOR",
             ),
         )
+    if of_server and context.store.config_entries.all(INLINE_CERTIFICATE).value:
+        yield _PUBLIC_CERTIFICATES
     if config.lan.memberlist.keyring is not None:
         yield Exposure("The gossip key.", ("proconsul keyring -rotate",))
     if of_server and config.connect.enabled:

@@ -1,0 +1,184 @@
+"""The reads of `ConfigEntry.*` (agent/consul/config_endpoint.go)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.acl.filtering import AclFilter, require
+from proconsul.compat.capabilities import Capability
+from proconsul.domain import options as o
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import UnknownKindError
+from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry
+from proconsul.domain.mesh.config_entries.resolve import Find, resolve
+from proconsul.domain.mesh.edge.readers import gateways_for_consul, with_gateways
+from proconsul.domain.mesh.intentions.entries import for_consul
+from proconsul.mesh.config_entries.denials import read_denied
+from proconsul.rpc.table import Call
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, Scanner, read, with_meta
+from proconsul.state.intention_migration import migrated_entries
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+from proconsul.util import unsupported
+from proconsul.util.gocase import go_lower
+from proconsul.util.steps import Steps, filter_rows
+
+
+class ConfigEntryReads:
+    """Reads the config entries of this datacenter."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._scanner = Scanner(context)
+
+    async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
+        if request.kind in unsupported.KINDS:
+            # Consul's agents still use what its servers have stored.
+            require(OpaqueEntry(request.kind, request.name).can_read(call.authorizer))
+            listed = await self.list(request, call)
+            named = (row for row in listed.entries if go_lower(row.name) == go_lower(request.name))
+            response = ce.ConfigEntryResponse(entry=next(named, None))
+            return with_meta(self._context, response, listed.index)
+        try:
+            wanted = make(request.kind, request.name)
+        except ConfigEntryError as error:
+            raise RequestError(str(error)) from error
+        if not wanted.can_read(call.authorizer):
+            raise read_denied(wanted)
+        if request.kind == c.INLINE_CERTIFICATE:
+            return await read(
+                self._context,
+                request,
+                partial(_get_certificate, self._context.store, request.name, call.authorizer),
+                lambda entry: ce.ConfigEntryResponse(entry=entry),
+                until_changed=True,
+            )
+
+        def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
+            # The stored entry may spell the name differently.
+            require(entry is None or entry.can_read(call.authorizer))
+            return ce.ConfigEntryResponse(entry=entry)
+
+        query = partial(
+            self._context.store.config_entries.read,
+            lambda find: find(request.kind, request.name),
+            request.kind,
+        )
+        return await read(self._context, request, query, build, until_changed=True)
+
+    async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
+        kind = request.kind
+        if kind and kind not in c.ENTRY_TYPES and kind not in unsupported.KINDS:
+            raise UnknownKindError(kind)
+
+        # A caller may be Consul 1.8, so it gets a later kind only if it names it.
+        hidden = c.LATER_KINDS - {kind}
+
+        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
+            index, entries, watch = self._context.store.config_entries.all(kind)
+            if kind == c.INLINE_CERTIFICATE and call.authorizer.mesh_read():
+                shown = _shown_certificates(self._context.store, entries, call.authorizer)
+            else:
+                shown = yield from filter_rows(
+                    entries,
+                    lambda entry: (
+                        entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
+                    ),
+                )
+            response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))
+            return acl.result(index, response, watch)
+
+        return await self._scanner.scan(f"List {kind}", request, call, query, until_changed=True)
+
+    async def list_all(
+        self, request: o.DCSpecificRequest, call: Call
+    ) -> ce.IndexedGenericConfigEntries:
+        """Returns the kinds that the caller names, or else those of Consul 1.8, which decodes no others.
+
+        A certificate comes whole or not at all, since secondaries store what they get.
+        """
+        store = self._context.store
+        kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
+
+        def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedGenericConfigEntries]]:
+            def is_visible(entry: c.ConfigEntry) -> bool:
+                return entry.KIND in kinds and acl.note(entry.can_read(call.authorizer))
+
+            index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
+            stored = store.config_entries.replicated(with_local=True)
+            entries = [*stored.entries]
+            # While Consul 1.8 is a server here, secondaries copy the rows instead.
+            is_migrated = store.intentions.is_migrated
+            if c.SERVICE_INTENTIONS in kinds and (
+                is_migrated or self._context.raft_servers().has(Capability.INTENTION_ENTRIES)
+            ):
+                changed = store.intentions.stored()
+                index = max(index, changed.index)
+                watch = watch.merged(changed.watch)
+                for entry in map(for_consul, migrated_entries(store.tables)):
+                    # Consul skips an entry with an old index, and deleting a row would not raise it.
+                    entries.append(entry if is_migrated else replace(entry, modify_index=index))
+                    yield
+            shown = yield from filter_rows(entries, is_visible)
+            response = ce.IndexedGenericConfigEntries(
+                entries=tuple(shown), opaque=tuple(filter(is_visible, stored.opaque))
+            )
+            # Our secondaries ask for our own kinds, and for no local one.
+            if kinds >= c.LOCAL_KINDS and c.SERVICE_FAILOVER not in kinds:
+                response = _for_consul_secondary(store, response, kinds, index)
+            return acl.result(index, response, watch)
+
+        return await self._scanner.scan("ListAll", request, call, query)
+
+    async def resolve_service(
+        self, request: m.ServiceConfigRequest, call: Call
+    ) -> ce.ServiceConfigResponse:
+        """Returns the settings for a service's proxy and its upstreams."""
+        call.authorizer.require("service:read", request.name)
+
+        def compute(find: Find) -> ce.ServiceConfigResponse:
+            service = find(c.SERVICE_DEFAULTS, request.name)
+            require(service is None or service.can_read(call.authorizer))
+            return resolve(request, find)
+
+        query = partial(self._context.store.config_entries.read, compute)
+        return await read(self._context, request, query, lambda found: found, until_changed=True)
+
+
+def _get_certificate(
+    store: Store, name: str, authorizer: Authorizer
+) -> QueryResult[c.ConfigEntry | None]:
+    """The watch covers all entries, since the change of a gateway can reveal or hide the key."""
+    index, entry, watch = store.config_entries.get(c.INLINE_CERTIFICATE, name)
+    return QueryResult(index, entry and _shown_certificates(store, [entry], authorizer)[0], watch)
+
+
+def _shown_certificates(
+    store: Store, certificates: list[c.ConfigEntry], authorizer: Authorizer
+) -> list[c.ConfigEntry]:
+    served = with_gateways(certificates, store.tables.config_entries.values())
+    return [certificate.shown_to(authorizer) for certificate in served]
+
+
+def _for_consul_secondary(
+    store: Store, response: ce.IndexedGenericConfigEntries, kinds: set[str], index: int
+) -> ce.IndexedGenericConfigEntries:
+    """Gateways get the newest index, since a route can open or close one, and Consul skips old entries."""
+    entries = gateways_for_consul(
+        response.whole(),
+        store.tables.config_entries.values(),
+        reads_files=c.FILE_SYSTEM_CERTIFICATE in kinds,
+    )
+    renewed = (
+        replace(entry, modify_index=index) if entry.KIND == c.API_GATEWAY else entry
+        for entry in entries
+    )
+    return ce.IndexedGenericConfigEntries(entries=tuple(renewed))
