@@ -174,6 +174,8 @@ def test_each_kind_of_entry_needs_exactly_its_documented_permissions(
 ) -> None:
     world.admin("DELETE config/exported-services/default")  # it would restrict the resolver of web
     for name, kind in markdown.read(KINDS_FILE).items():
+        if "example" not in kind:  # test_edge_access.py has these kinds
+            continue
         entry = parse_object(kind["example"], "hcl", name)
         write = partial(world.send, "PUT", "/v1/config", json.dumps(entry).encode())
         read = partial(world.send, "GET", f"/v1/config/{name}/{entry.get('Name', name)}", b"")

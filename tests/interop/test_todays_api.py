@@ -187,7 +187,7 @@ def test_metrics_are_streamed(agent: AgentProcess) -> None:
         assert "Gauges" in json.loads(stream.readline())
 
 
-@pytest.mark.parametrize("path", ["namespaces", "config/api-gateway"])
+@pytest.mark.parametrize("path", ["namespaces", "config/sameness-group"])
 def test_lists_of_missing_features_are_empty_and_block(agent: AgentProcess, path: str) -> None:
     index = agent.request("GET", f"/v1/{path}")[1]["X-Consul-Index"]
     started = time.monotonic()
@@ -199,7 +199,6 @@ def test_missing_features_are_named(agent: AgentProcess, cli: Cli) -> None:
     assert "Enterprise" in cli("namespace create -name a", 1)
     assert cli("namespace list -format=json") == "[]\n"
     assert "Enterprise" in cli("members -partition a", 1)
-    assert "API gateway" in cli("services register -name a -kind api-gateway", 1)
     with grpc.insecure_channel(f"{agent.address}:8502", [("grpc.enable_http_proxy", 0)]) as channel:
         call = channel.unary_unary("/hashicorp.consul.resource.ResourceService/Read")
         with pytest.raises(grpc.RpcError, match="resource API"):

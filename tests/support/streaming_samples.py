@@ -24,6 +24,7 @@ from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import encode_request, response_decoder
 from proconsul.wire.proto_rows import fields_by_key
+from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, TCP_ROUTE, inline_certificate
 from tests.support.grpc_support import connected
 from tests.support.protobuf_wire import read_fields
 
@@ -102,6 +103,8 @@ ENTRIES: list[tuple[str, str, dict[str, Any]]] = [
             {"Action": "allow", "HTTP": {"PathRegex": "/c", "Header": [
                 {"Name": "a", "Present": True}, {"Name": "b", "Exact": "e", "Invert": True},
                 *({"Name": "c", match: "x"} for match in ("Prefix", "Suffix", "Regex"))]}}]}]}),
+    *((entry["Kind"], entry["Name"], entry)
+      for entry in (inline_certificate(), GATEWAY, HTTP_ROUTE, TCP_ROUTE)),
 ]  # fmt: skip
 
 _VALID: dict[str, Any] = {
@@ -209,7 +212,8 @@ def assert_same_events(kind: str, recorded: dict[str, Any]) -> None:
     ours = Counter(_leaves(b"".join(encode_update(subject, row, is_delete=False) for row in rows)))
     events = bytes.fromhex("".join(recorded["events"]))
     ignored = [".1="]  # the event's index
-    if kind in KINDS:  # only Consul's replication uses the hash of an entry, and we do not store it
+    # Only Consul's replication uses the hash of an entry, and only a bound gateway has the field here.
+    if kind in KINDS and kind != "bound-api-gateway":
         number = body_field(kind).message_type.fields_by_name["hash"].number
         ignored.append(f".11.2.{body_field(kind).number}.{number}=")
     theirs = Counter(leaf for leaf in _leaves(events) if not leaf.startswith(tuple(ignored)))

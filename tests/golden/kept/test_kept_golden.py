@@ -88,7 +88,6 @@ def test_imported_rows_are_not_local_even_on_a_node_of_the_same_name() -> None:
 
 def test_everything_without_effect_is_listed() -> None:
     assert dict(run_to_completion(without_effect(restored(PEERED).store.tables))) == {
-        unsupported.API_GATEWAY: ["api-gateway/edge", "bound-api-gateway/edge", "tcp-route/r"],
         unsupported.ENVOY_EXTENSIONS: ["service-defaults/api: EnvoyExtensions"],
     }
 
@@ -106,7 +105,7 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     fsm.apply(1000, bytes([MessageType.CONFIG_ENTRY]) + pack(deletion))
     assert obstacle(fsm, UNANNOUNCED) == ""
     assert obstacle(fsm, CONSUL_1_9) == "the config entry api-gateway/edge"
-    assert obstacle(fsm, CONSUL_1_8) == "the config entry service-intentions/web"
+    assert obstacle(fsm, CONSUL_1_8) == "the config entry api-gateway/edge"
 
 
 def test_the_peering_of_consul_can_be_used() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from typing import Any, get_args
+from typing import Any, get_args, get_origin
 
 import msgspec
 import pytest
@@ -26,7 +26,10 @@ NOT_SENT = {
     "Source.Datacenter",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
     "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
-    "ServiceDefaults.MaxRequestHeadersKB",
+    "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",
+    "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
+    # The gateway is sent without listeners instead.
+    "Filters.JWT", "Listener.Default", "Listener.Override",
     # Only the agent that has the registration uses these.
     "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
 }  # fmt: skip
@@ -40,11 +43,13 @@ def test_rows_are_encoded_as_consul_does(kind: str) -> None:
 
 
 def dropped_fields(message: Any, type_: Any) -> Iterator[str]:
-    for argument in get_args(type_):
+    for argument in get_args(type_)[get_origin(type_) is dict :]:
         yield from dropped_fields(message, argument)
     if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         if message.GetOptions().map_entry:
             message = message.fields_by_name["value"].message_type
+        if message.name == "References":
+            message = message.fields[0].message_type
         declared = {key: each.message_type for key, each in fields_by_key(message).items()}
         envelope = IN_THE_ENVELOPE if {"Hash", "Indexes"} & declared.keys() else set()
         for each in msgspec.structs.fields(type_):

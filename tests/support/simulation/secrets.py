@@ -61,7 +61,11 @@ def plant_unusable(leader: Machine) -> dict[str, bytes]:
     peering = json.loads(base64.b64decode(max(output.split(), key=len)))["EstablishmentSecret"]
     kind = "inline-certificate"
     key = f"secret{uuid.uuid4().hex}"
-    entry = opaque(kind, encode({"Kind": kind, "Name": "edge", "PrivateKey": key}), [])
+    entry = opaque(
+        kind,
+        encode({"Kind": kind, "Name": "edge", "PrivateKey": key, "Meta": {"branches": "*"}}),
+        [],
+    )
     request = ConfigEntryRequest(UPSERT, leader.datacenter, entry)
     leader.wait(commit_entry(server_of(leader).context, request), unit="agent")
     return {"peering secret": peering.encode(), "inline certificate": key.encode()}

@@ -86,7 +86,6 @@ def _proxy(kind: str = "connect-proxy", **proxy: Any) -> dict[str, Any]:
         ("CONNECT_CA_CONFIG", {"Provider": "aws-pca"}, unsupported.CA_PROVIDER),
         ("CONNECT_CA_CONFIG", {"Provider": "vault", "Config": {"AuthMethod": {"Type": "gcp"}}},
          unsupported.CA_PROVIDER),
-        ("REGISTER", _proxy("api-gateway"), unsupported.API_GATEWAY),
         ("REGISTER", _proxy(MutualTLSMode="permissive"), unsupported.PROXY_TLS_MODE),
         ("REGISTER", _proxy(Config={unsupported.COLLECTOR_SETTING: "/d"}), unsupported.COLLECTOR),
         ("REGISTER", _proxy(Upstreams=[{"DestinationPort": "a"}]),

@@ -54,7 +54,7 @@ def test_the_default_namespace_and_partition_are_dropped_at_any_depth() -> None:
             {"Proxy": {"Upstreams": [{"DestinationPartition": "a"}]}},
             "partitions",
         ),
-        ("config", {"Kind": "http-route"}, "api gateway"),
+        ("config", {"Kind": "sameness-group"}, "sameness groups"),
     ],
 )
 def test_a_request_for_a_missing_feature_names_it(path: str, body: Any, feature: str) -> None:

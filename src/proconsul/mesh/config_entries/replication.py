@@ -15,6 +15,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import branch_mark
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -75,12 +76,15 @@ class ConfigEntryReplica:
     ) -> None:
         """Writes all entries that can be stored, then raises `StateError` if there are others.
 
-        Raises `IncompleteCopyError` if all are stored, but some use features that we lack.
+        Raises `IncompleteCopyError` if all are stored, but some use features that we lack, and
+        `PermissionDeniedError` if ACLs have hidden some.
         """
         stored = self._context.store.config_entries
         if self._context.is_branch:
             own = self._own_protocols(rows.entries, progress)
             rows = replace(rows, entries=(*rows.entries, *own))
+        if rows.is_filtered:
+            rows = _with_unlisted(rows, stored.replicated())
         wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
@@ -100,6 +104,11 @@ class ConfigEntryReplica:
             progress.log.warning(
                 "%s, so peers cannot call it. Change its service-resolver, or stop exporting it",
                 problem,
+            )
+        if rows.is_filtered:
+            raise PermissionDeniedError(
+                "the replication token may not read all config entries, so none is deleted: "
+                'give it acl = "write" and operator = "write"'
             )
         if problems:
             shown = "; ".join(problems[:NAMES_PER_LINE])
@@ -161,6 +170,18 @@ class ConfigEntryReplica:
             await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])
+
+
+def _with_unlisted(
+    rows: IndexedGenericConfigEntries, local: IndexedGenericConfigEntries
+) -> IndexedGenericConfigEntries:
+    """Adds our entries that a filtered list lacks, so that a weak token takes no site off the internet."""
+    listed = set(map(key_of, rows.whole()))
+    return replace(
+        rows,
+        entries=(*rows.entries, *(entry for entry in local.entries if key_of(entry) not in listed)),
+        opaque=(*rows.opaque, *(entry for entry in local.opaque if key_of(entry) not in listed)),
+    )
 
 
 def _can_propose(entry: c.ConfigEntry) -> bool:

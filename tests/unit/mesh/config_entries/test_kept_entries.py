@@ -23,14 +23,14 @@ cluster = pytest.fixture(started_primary, name="cluster")
 
 async def test_a_kept_entry_can_be_deleted_but_not_written(cluster: Cluster) -> None:
     server = cluster.first
-    kind = "inline-certificate"
+    kind = "sameness-group"
 
     def request(op: str, token: str = ROOT) -> ConfigEntryRequest:
         given = ConfigEntryRequest(op, "dc1", to_delete(kind, "edge", 1), token)
         return ConfigEntryRequest.from_wire(given.to_wire())
 
     await commit_entry(server.context, request(c.UPSERT))
-    with pytest.raises(ProconsulError, match="API gateway"):
+    with pytest.raises(ProconsulError, match="Sameness groups"):
         await server.call(methods.CONFIG_ENTRY_APPLY, request(c.UPSERT))
     with pytest.raises(ProconsulError, match="Permission denied"):
         await server.call(methods.CONFIG_ENTRY_DELETE, request(c.DELETE, token=""))
@@ -55,7 +55,7 @@ def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() 
 
 @pytest.mark.parametrize(("acls", "statuses"), [(False, [501, 501, 404]), (True, [200, 404, 404])])
 async def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: list[int]) -> None:
-    kind = "inline-certificate"
+    kind = "sameness-group"
     entry = to_delete(kind, "edge", 0)
     path = f"/v1/config/{kind}"
     server = HttpInMemory(acls=acls, has_all_reads=True)

@@ -42,7 +42,7 @@ def test_entries_of_a_later_consul_are_stored_whole_and_reported() -> None:
     server: Any = Secondary()
     copy(server, [entry("service-resolver", "web")])
     rows = [
-        {"Kind": "tcp-route", "Name": "a"},
+        {"Kind": "sameness-group", "Name": "a"},
         {
             "Kind": "service-resolver",
             "Name": "web",
@@ -62,7 +62,7 @@ def test_entries_of_a_later_consul_are_stored_whole_and_reported() -> None:
     for _ in range(2):
         with pytest.raises(
             IncompleteCopyError,
-            match=r"tcp-route/a: unknown kind.*web: unknown field Later.Port",
+            match=r"sameness-group/a: unknown kind.*web: unknown field Later.Port",
         ):
             commit(ConfigEntryReplica(server), listed)
         assert [request.entry.name for _, request in server.applied] == [

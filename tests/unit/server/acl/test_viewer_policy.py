@@ -9,12 +9,10 @@ from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.viewer import viewer_rules
-from proconsul.domain.base import encode
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import UPSERT
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc.methods import METHODS
 from proconsul.util.errors import ProconsulError
@@ -59,8 +57,7 @@ async def _writes(server: Server, name: str, token: str) -> bool:
 
 
 async def test_entries_with_secret_keys_are_hidden_only_from_a_viewer() -> None:
-    certificate = {"Kind": "inline-certificate", "Name": "edge", "PrivateKey": "planted"}
-    entries = [opaque("inline-certificate", encode(certificate), [])]
+    entries = []
     for name, key in {"public": b'"EC","x"', "private": b'"EC","d"', "hmac": b'"oct","k"'}.items():
         keys = {"Local": {"JWKS": b64encode(b'{"keys":[{"kty":%s:"YQ"}]}' % key).decode()}}
         entries.append(from_map({"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": keys}))
@@ -69,8 +66,8 @@ async def test_entries_with_secret_keys_are_hidden_only_from_a_viewer() -> None:
         for entry in entries:
             await commit_entry(server.context, ConfigEntryRequest(UPSERT, "dc1", entry))
         for rules, expected in {
-            'operator = "read"': {"edge", *providers},
-            'keyring = "deny"\noperator = "write"': {"edge", *providers},
+            'operator = "read"': providers,
+            'keyring = "deny"\noperator = "write"': providers,
             'keyring = "deny"\nservice "web" { policy = "write" }': providers,
             viewer_rules(): {"public"},
         }.items():

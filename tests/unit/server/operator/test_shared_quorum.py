@@ -57,4 +57,4 @@ async def test_consul_in_the_place_of_our_voter_is_admitted_again(
             with pytest.raises(ProconsulError, match="beside a server of"):
                 await commit_entry(leader.context, change(op, "file-system-certificate"))
         with pytest.raises(ProconsulError, match="transfer-leader"):
-            await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "tcp-route"))
+            await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "sameness-group"))
