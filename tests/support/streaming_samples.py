@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -107,6 +108,10 @@ ENTRIES: list[tuple[str, str, dict[str, Any]]] = [
       for entry in (inline_certificate(), GATEWAY, HTTP_ROUTE, TCP_ROUTE)),
 ]  # fmt: skip
 
+_NAMED = {"api-gateway": "edge", "bound-api-gateway": "edge", "tcp-route": "db", "http-route": "shop",
+          "inline-certificate": "shop"}  # fmt: skip
+"""Consul has no subscription to all entries of these kinds."""
+
 _VALID: dict[str, Any] = {
     "Kind": "connect-proxy", "DestinationServiceName": "web", "Expose": _EXPOSE, "Status": "warning",
     "Weights": {"Passing": 2, "Warning": 3}, "Mode": "", "DestinationType": "service",
@@ -176,14 +181,24 @@ async def record(
         row["Checks"][0].update(Node=node["Node"], ServiceID=row["Service"]["ID"])
         await _rpc(address, "Catalog.Register", NodeMeta=node.pop("Meta"), **node, **row)
     queries = {"health": (2, "web", "Health.ServiceNodes")}
-    queries |= {kind: (topic, "", "ConfigEntry.List") for kind, topic in KINDS.items()}
+    queries |= {
+        kind: (topic, _NAMED.get(kind, ""), "ConfigEntry.List") for kind, topic in KINDS.items()
+    }
     recording = {}
     async with connected(address) as client:
         for kind, (topic, name, method) in queries.items():
-            response = await _rpc(address, method, Kind=kind, ServiceName=name, Connect=True)
-            _, events = await client.snapshot(await client.subscribe(topic, name))
+            read = partial(_rpc, address, method, Kind=kind, ServiceName=name, Connect=True)
+            while True:  # Consul's leader may still be writing statuses
+                response = await read()
+                _, events = await client.snapshot(await client.subscribe(topic, name))
+                if kind not in _NAMED or _entries(response) == _entries(await read()):
+                    break
             recording[kind] = {"rpc": response.hex(), "events": [event.hex() for event in events]}
     return recording
+
+
+def _entries(response: bytes) -> Any:
+    return decode(response, IndexedConfigEntries).entries
 
 
 def _leaves(data: bytes, path: str = "") -> list[str]:
@@ -208,7 +223,7 @@ def assert_same_events(kind: str, recorded: dict[str, Any]) -> None:
         rows = decode(response, IndexedCheckServiceNodes).nodes
     else:
         subject = Subject(Topic.CONFIG_ENTRIES, kind=kind)
-        rows = decode(response, IndexedConfigEntries).entries
+        rows = _entries(response)
     ours = Counter(_leaves(b"".join(encode_update(subject, row, is_delete=False) for row in rows)))
     events = bytes.fromhex("".join(recorded["events"]))
     ignored = [".1="]  # the event's index

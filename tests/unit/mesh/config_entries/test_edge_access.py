@@ -21,11 +21,13 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc import methods
+from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, JWT, TCP_ROUTE, inline_certificate
-from tests.support.single_server import MASTER, call, error_of, leading_server, new_token
+from tests.support.promotion_support import MASTER
+from tests.support.single_server import call, error_of, leading_server, new_token
 
 KIND = c.INLINE_CERTIFICATE
 CERTIFICATE = inline_certificate()
@@ -67,7 +69,9 @@ async def reads_with_key(server: Server, token: str) -> set[str]:
         responses["Get"] = await call(
             server, "ConfigEntry.Get", kind=KIND, name="SHOP", token=token
         )
-    subscription = await server.publisher.subscribe(Subject(Topic.CONFIG_ENTRIES, "", KIND), token)
+    subscription = await EventPublisher(server.store, server.acl, lambda: True).subscribe(
+        Subject(Topic.CONFIG_ENTRIES, "", KIND), token
+    )
     responses["Subscribe"] = (await subscription.next()).upserts
     subscription.close()
     return {name for name, response in responses.items() if SECRET in encode(response)}
@@ -103,7 +107,7 @@ async def test_waiting_readers_gain_and_lose_the_key_with_the_reference(server: 
     query = {"kind": KIND, "name": "shop", "token": token}
     response = await call(server, "ConfigEntry.Get", **query)
     assert response.entry.certificate == CERTIFICATE["Certificate"]
-    subscription = await server.publisher.subscribe(
+    subscription = await EventPublisher(server.store, server.acl, lambda: True).subscribe(
         Subject(Topic.CONFIG_ENTRIES, "shop", KIND), token
     )
     assert not (await subscription.next()).upserts
