@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE, thumbprints_of
 from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, APIGatewayConfigEntry
 from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
@@ -45,6 +46,7 @@ def api_gateway_snapshot(
     tcp_routes = inputs.get(_routes, TCP_ROUTE, name)
     route_policies = inputs.get(entry_queries.entries_by_name, ROUTE_POLICY)
     providers = inputs.get(entry_queries.entries_by_name, JWT_PROVIDER)
+    acme_entries = inputs.get(entry_queries.entries_by_name, ACME_CERTIFICATE) or {}
     if trust is None or leaf is None or entry is None or policy is None:
         return None
     if http_routes is None or tcp_routes is None or route_policies is None or providers is None:
@@ -68,6 +70,7 @@ def api_gateway_snapshot(
         route_inputs=RouteInputs(chains=chains, policies=route_policies, providers=providers),
         upstreams=upstreams,
         certificates=_certificates(entry, inputs),
+        thumbprints=thumbprints_of(acme_entries.values()),
     )
 
 

@@ -6,7 +6,7 @@ The entry holds no secret. The result is the `inline-certificate` of the same na
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -110,6 +110,16 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
         if not kept.retry_after:
             kept = replace(kept, last_error="", last_error_at="")
         return replace(self, issuance=replace(kept, next_attempt=kept.retry_after))
+
+
+def thumbprints_of(entries: Iterable[AcmeCertificateConfigEntry]) -> dict[str, str]:
+    """Returns the thumbprint of the account for each hostname whose certificate is ordered."""
+    return {
+        hostname: entry.issuance.thumbprint
+        for entry in entries
+        if entry.issuance and entry.issuance.thumbprint
+        for hostname in entry.hostnames or ()
+    }
 
 
 def _hostname_problems(hostname: str) -> Iterator[str]:

@@ -34,6 +34,7 @@ from proconsul.mesh.envoy.edge.certificates import (
     certificate_secret,
     inspect_certificate,
 )
+from proconsul.mesh.envoy.edge.challenges import add_challenges
 from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
 from proconsul.mesh.envoy.edge.policies import add_policies
 from proconsul.mesh.envoy.edge.redirects import add_redirects
@@ -61,6 +62,8 @@ class APIGatewaySnapshot:
     upstreams: Mapping[str, ResolvedUpstream]
     """By name, for every backend of `routes` that has a discovery chain."""
     certificates: Sequence[CertificateEntry] = field(repr=False)
+    thumbprints: Mapping[str, str] = field(default_factory=dict)
+    """The ACME account of each hostname whose challenges the gateway responds to."""
 
 
 def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -77,7 +80,13 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
             _add_listeners(assembly, snapshot, usable, certificates)
     http = {port: rows for port, rows in ports.items() if rows[0].listener.protocol == "http"}
     assembly.share_group(
-        "the routes", gateway, _add_routes, http, snapshot.route_inputs, snapshot.policy
+        "the routes",
+        gateway,
+        _add_routes,
+        http,
+        snapshot.route_inputs,
+        snapshot.policy,
+        snapshot.thumbprints,
     )
     return assembly.finish()
 
@@ -135,6 +144,7 @@ def _add_routes(
     ports: Ports,
     inputs: RouteInputs,
     policy: GatewayPolicyConfigEntry,
+    thumbprints: Mapping[str, str],
 ) -> None:
     """Adds the routes of all HTTP ports, each named after its port."""
     add_policies(assembly, [bound for rows in ports.values() for bound in rows], inputs)
@@ -142,4 +152,6 @@ def _add_routes(
         routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
         routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
         add_redirects(routes, redirect_table(ports, port, policy))
+        if not any(bound.listener.tls.certificates for bound in listeners):
+            add_challenges(routes, thumbprints)
         assembly.resources.append(XdsResource.of(routes.name, routes))

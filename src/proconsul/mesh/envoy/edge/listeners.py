@@ -23,6 +23,7 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import alpn_of, duration
 from proconsul.mesh.envoy.edge.certificates import ServedListener, group_server_names
+from proconsul.mesh.envoy.edge.challenges import challenge_filter
 from proconsul.mesh.envoy.edge.clients import client_chains, set_edge_defaults
 from proconsul.mesh.envoy.edge.policies import policy_filters
 from proconsul.mesh.envoy.http import http_filter
@@ -84,6 +85,8 @@ def _connection_manager(port: GatewayPort) -> Filter:
         set_edge_defaults(manager)
         for position, policy_filter in enumerate(policy_filters()):
             manager.http_filters.insert(position, policy_filter)
+        if not port.has_tls:
+            manager.http_filters.insert(0, challenge_filter())
         if headers_kb:
             manager.max_request_headers_kb.value = min(headers_kb, HEADERS_KB_MAX)
     return built

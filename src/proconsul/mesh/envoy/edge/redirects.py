@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from envoy.config.route.v3.route_components_pb2 import Route, VirtualHost
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
-from proconsul.domain.mesh.edge.binding import ANY_HOST
 from proconsul.domain.mesh.edge.ports import HTTPS_PORT, UNREDIRECTED_PATH, redirect_of
 from proconsul.domain.mesh.edge.precedence import patterns_for
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
@@ -29,14 +28,6 @@ def add_redirects(routes: RouteConfiguration, targets: Mapping[str, int]) -> Non
     redirects = {port: _redirects(port) for port in set(targets.values()) - {0}}
     for host in routes.virtual_hosts if redirects else ():
         _prepend(host, redirects.get(redirect_of(targets, host.domains[0]), ()))
-
-
-def prepend_routes(routes: RouteConfiguration, first: Sequence[Route]) -> None:
-    """Gives these routes precedence for every host, including those without other routes."""
-    if first and not any(ANY_HOST in host.domains for host in routes.virtual_hosts):
-        routes.virtual_hosts.add(name=ANY_HOST, domains=[ANY_HOST])
-    for host in routes.virtual_hosts:
-        _prepend(host, first)
 
 
 def _prepend(host: VirtualHost, first: Sequence[Route]) -> None:
