@@ -150,7 +150,7 @@ fuzz: setup
 explore: setup peers
 	FUZZ_SECONDS=$(SECONDS) $(PEERS_PYTEST) -p no:xdist tests/interop/test_command_fuzzer.py \
 	  tests/interop/test_tls_shapes.py tests/interop/test_http_fuzzer.py tests/interop/test_openapi_fuzzer.py \
-	  tests/property/test_fuzz_wake_ups.py tests/property/test_replication_histories.py \
+	  tests/property/test_fuzz_wake_ups.py tests/property/test_replication_histories.py tests/interop/test_edge_routing_model.py \
 	  tests/property/test_fuzz_hostile_peer.py tests/e2e/test_mesh_pairwise.py $(ARGS)
 
 # Raft under faults, in virtual time. Seeds are random unless SEED is given, and shown on failure

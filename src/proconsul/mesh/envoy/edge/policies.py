@@ -123,7 +123,7 @@ def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
         route = {"key": "generic_key", "value": _escape(name)}
         for requests, entries in (
             (limit.requests, [route]),
-            (limit.requests_per_client, [route, {"key": "remote_address"}]),
+            (limit.requests_per_client, [route, {"key": "masked_remote_address"}]),
         ):
             if requests:
                 bucket = TokenBucket(max_tokens=requests, fill_interval=duration(limit.interval_s))
@@ -197,9 +197,13 @@ def apply_policy(route: Route, policy: RoutePolicyConfigEntry) -> None:
             forward_not_matching_preflights={"value": False},
         )
         route.typed_per_filter_config[CORS_FILTER].CopyFrom(pack(settings))
+        # Envoy names the caller's origin in the response, so caches must not share it.
+        route.response_headers_to_add.add(header={"key": "vary", "value": "Origin"})
     if policy.rate_limit and route.HasField("route"):
         own = {"generic_key": {"descriptor_value": _escape(policy.name)}}
-        route.route.rate_limits.add(actions=[own, {"remote_address": {}}])
+        # An IPv6 client can choose among all addresses of its network.
+        client = {"masked_remote_address": {"v6_prefix_mask_len": {"value": 64}}}
+        route.route.rate_limits.add(actions=[own, client])
         route.route.rate_limits.add(actions=[own])
 
 

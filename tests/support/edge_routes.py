@@ -1,0 +1,62 @@
+"""Config entries of an API gateway as users write them, and what the route builder gets for them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
+from proconsul.domain.mesh.edge.binding import ListenerBinding, Referents, bind_gateway
+from proconsul.mesh.envoy.edge.routes import RouteInputs
+
+Json = dict[str, Any]
+SERVICES = ("a", "b", "c", "d")
+
+
+def gateway(*listeners: Json) -> Json:
+    """Returns a gateway whose listeners share one port."""
+    complete = [
+        {"Name": f"l{number}", "Port": 80, "Protocol": "http", **listener}
+        for number, listener in enumerate(listeners)
+    ]
+    return {"Kind": "api-gateway", "Name": "edge", "Listeners": complete}
+
+
+def route(name: str, *rules: Json, **fields: Any) -> Json:
+    parents = [{"Name": "edge"}]
+    return {"Kind": "http-route", "Name": name, "Parents": parents, "Rules": list(rules), **fields}
+
+
+def rule(path: str, service: str = "a", match: str = "prefix", **filters: Any) -> Json:
+    return {
+        "Matches": [{"Path": {"Match": match, "Value": path}}],
+        "Services": [{"Name": service}],
+        "Filters": filters,
+    }
+
+
+def token_of(*providers: str, **claims: str) -> Json:
+    verified = [{"Path": [name], "Value": value} for name, value in claims.items()]
+    return {"Providers": [{"Name": name, "VerifyClaims": verified} for name in providers]}
+
+
+def bind(*written: Json) -> tuple[Sequence[ListenerBinding], RouteInputs]:
+    """Binds entries without validating them first, as if a primary that runs Consul had stored them."""
+    defaults = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+    stored: dict[str, Json] = {kind: {} for kind in c.ENTRY_TYPES}
+    for fields in (defaults, gateway({}), *written):
+        entry = replace(from_map(fields), create_index=fields.get("CreateIndex", 0))
+        stored[entry.KIND][entry.name] = entry.normalize()
+    entries = ChainEntries.of(lambda kind, name: stored[kind].get(name))
+    chains = {
+        name: compile_chain(CompileRequest(name, "dc1", "test.consul", "dc1"), entries)
+        for name in SERVICES
+    }
+    referents = Referents(dict.fromkeys(SERVICES, "http"), jwt_providers=stored[c.JWT_PROVIDER])
+    binding = bind_gateway(stored[c.API_GATEWAY]["edge"], stored[c.HTTP_ROUTE].values(), referents)
+    return binding.listeners, RouteInputs(chains, stored[c.ROUTE_POLICY], stored[c.JWT_PROVIDER])
