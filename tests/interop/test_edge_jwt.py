@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from base64 import b64encode
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
-import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-from jwt.algorithms import ECAlgorithm
 
 from tests.interop.edge_router import EdgeRouter, edge_router
-from tests.support.edge_routes import Json, gateway, route, rule, token_of
+from tests.support.edge_routes import bearer, gateway, key_set, provider, route, rule, token_of
 
 pytestmark = pytest.mark.peer
 
-KEYS = {name: ec.generate_private_key(ec.SECP256R1()) for name in "pq"}
 OPEN = route("open", rule("/", "b"))
 
 
@@ -27,26 +20,6 @@ OPEN = route("open", rule("/", "b"))
 async def edge(tmp_path: Path) -> AsyncIterator[EdgeRouter]:
     async with edge_router(tmp_path) as router:
         yield router
-
-
-def key_set(name: str) -> bytes:
-    return json.dumps(
-        {"keys": [ECAlgorithm.to_jwk(KEYS[name].public_key(), as_dict=True)]}
-    ).encode()
-
-
-def provider(name: str, **keys: Any) -> Json:
-    return {
-        "Kind": "jwt-provider",
-        "Name": name,
-        "Issuer": name,
-        "JSONWebKeySet": keys or {"Local": {"JWKS": b64encode(key_set(name)).decode()}},
-        "Forwarding": {"HeaderName": f"payload-{name}"},
-    }
-
-
-def bearer(name: str, **claims: Any) -> dict[str, str]:
-    return {"authorization": "Bearer " + jwt.encode({"iss": name, **claims}, KEYS[name], "ES256")}
 
 
 async def test_a_new_requirement_applies_to_an_open_connection(edge: EdgeRouter) -> None:

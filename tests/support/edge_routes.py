@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
 
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+from jwt.algorithms import ECAlgorithm
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -15,6 +20,7 @@ from proconsul.domain.mesh.edge.binding import ListenerBinding, Referents, bind_
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 
 Json = dict[str, Any]
+KEYS = {name: ec.generate_private_key(ec.SECP256R1()) for name in "pq"}
 SERVICES = ("a", "b", "c", "d")
 
 
@@ -43,6 +49,26 @@ def rule(path: str, service: str = "a", match: str = "prefix", **filters: Any) -
 def token_of(*providers: str, **claims: str) -> Json:
     verified = [{"Path": [name], "Value": value} for name, value in claims.items()]
     return {"Providers": [{"Name": name, "VerifyClaims": verified} for name in providers]}
+
+
+def key_set(name: str) -> bytes:
+    return json.dumps(
+        {"keys": [ECAlgorithm.to_jwk(KEYS[name].public_key(), as_dict=True)]}
+    ).encode()
+
+
+def provider(name: str, **keys: Any) -> Json:
+    return {
+        "Kind": "jwt-provider",
+        "Name": name,
+        "Issuer": name,
+        "JSONWebKeySet": keys or {"Local": {"JWKS": b64encode(key_set(name)).decode()}},
+        "Forwarding": {"HeaderName": f"payload-{name}"},
+    }
+
+
+def bearer(name: str, **claims: Any) -> dict[str, str]:
+    return {"authorization": "Bearer " + jwt.encode({"iss": name, **claims}, KEYS[name], "ES256")}
 
 
 def bind(*written: Json) -> tuple[Sequence[ListenerBinding], RouteInputs]:

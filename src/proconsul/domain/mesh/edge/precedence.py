@@ -199,7 +199,12 @@ def _accepts(match: HTTPMatch, request: EdgeRequest) -> bool:
         has_path = f"{request.path}/".startswith(f"{match.path.value}/")
     else:
         has_path = value_matches(match.path.match, match.path.value, request.path)
-    headers = {"host": request.host, **request.headers}
+    headers = {
+        "host": request.host,
+        ":authority": request.host,
+        ":method": request.method,
+        **request.headers,
+    }
     return (
         has_path
         and match.method in ("", request.method)
