@@ -84,7 +84,7 @@ def test_a_request_that_reached_no_instance_goes_to_another(edge: EdgeSite) -> N
         return True
 
     until(reaches_second, "a call to the second instance", 60)
-    second.application.stop()
+    second.application.kill()
     assert {edge.request("http://open.test/", method="POST").status for _ in range(20)} == {200}
 
 
