@@ -94,6 +94,13 @@ class EdgeSite:
         self.configure("inline-certificate", name, Certificate=chain, PrivateKey=key)
         return {"Kind": "inline-certificate", "Name": name}
 
+    def file_certificate(self, name: str, *hosts: str) -> Json:
+        """Writes a `file-system-certificate` and its files, and returns the reference for a listener."""
+        files = self.authority.issue(name, hosts)
+        kind = "file-system-certificate"
+        self.configure(kind, name, Certificate=files.certificate, PrivateKey=files.key)
+        return {"Kind": kind, "Name": name}
+
     def delete(self, kind: str, name: str) -> None:
         self.mesh.primary.delete(f"/v1/config/{kind}/{name}")
 

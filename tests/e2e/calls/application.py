@@ -1,4 +1,4 @@
-"""The called program: `application INSTANCE LEDGER SERVICE:PROTOCOL:PORT...`.
+"""The called program: `application INSTANCE LEDGER SERVICE:PROTOCOL:PORT[:HOST]...`.
 
 A request is `NUMBER DELAY_S KIND`, and its response is `NUMBER INSTANCE`. The ledger gets the line
 `NUMBER INSTANCE SERVICE` as soon as a request arrives. After SIGUSR1 all requests and the health check fail,
@@ -82,6 +82,12 @@ class Application:
 
     async def _stream(self, service: str, connection: wire.Http2, stream: wire.Stream) -> None:
         with suppress(*wire.BROKEN):
+            if ":protocol" in stream.headers:  # a WebSocket (RFC 8441)
+                connection.send_headers(stream, {":status": "200"})
+                skip = len(wire.WEBSOCKET_FROM_CLIENT)
+                while True:
+                    _, response = await self._respond(service, stream.body, skip)
+                    connection.send_data(stream, wire.WEBSOCKET_FROM_SERVER + response)
             if stream.headers["content-type"] != "application/grpc":
                 status, response = await self._respond(service, stream.body)
                 connection.send_headers(stream, {":status": str(status)})
@@ -105,8 +111,9 @@ async def _listen(application: Application, listeners: list[str]) -> None:
             number, setattr, application, "healthy", healthy
         )
     for listener in listeners:
-        service, protocol, port = listener.split(":")
-        await asyncio.start_server(partial(application.serve, service, protocol), "0.0.0.0", port)
+        service, protocol, port, *hosts = listener.split(":")
+        serve = partial(application.serve, service, protocol)
+        await asyncio.start_server(serve, hosts or "0.0.0.0", port)
     await asyncio.Event().wait()
 
 

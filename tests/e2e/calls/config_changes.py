@@ -33,6 +33,16 @@ LEFT_OUT = {
     r"ingress-gateway\.(TLS\..*|.*\.SDS\..*)": (
         "`TLS` of a whole ingress gateway, which forbids plain callers, and `SDS`, which needs a server"
     ),
+    r"bound-api-gateway\..*|[\w-]+\.Status\..*": (
+        "The statuses and bindings of API gateways, which the leader writes"
+    ),
+    r"http-route\.Rules\.Services\.Filters\.(JWT|\w+Filter)\..*|.*\.Certificates\.SectionName": (
+        "The filters that a route's backend cannot have, and a certificate's `SectionName`"
+    ),
+    r"tcp-route\.(Services|Parents)\.Name": (
+        "The backend of a TCP route, whose connections end with it, and the gateway of that route"
+    ),
+    r"[\w-]+-certificate\..*": "The entries of certificates, whose renewals have tests of their own",
     r"mesh\.Peering\..*": "`PeerThroughMeshGateways`, without which the firewalls separate the peers",
 }
 """Patterns of the fields that no change covers, and the text for the documentation."""

@@ -14,6 +14,7 @@ from msgspec import inspect
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from tests.e2e.calls import page
 from tests.e2e.calls.config_changes import CHANGES, LEFT_OUT, MODES
+from tests.e2e.calls.edge_changes import EDGE_BASELINE, EDGE_CHANGES
 from tests.e2e.calls.entries import BASELINE
 from tests.e2e.calls.events import EVENTS
 from tests.e2e.calls.plan import FAR, NEAR, PATHS, PROTOCOLS, TUNNEL, layouts_of
@@ -59,8 +60,9 @@ def test_every_field_is_changed_or_left_out_for_a_reason(kind: str) -> None:
     struct = inspect.type_info(ENTRY_TYPES[kind])
     unset = set(leaves(struct, None, kind))
     changed = set()
-    for change in CHANGES[kind] + MODES.get(kind, []):
-        before = list(leaves(struct, BASELINE.get((kind, next(iter(change.names)))), kind))
+    baseline = BASELINE | EDGE_BASELINE
+    for change in (CHANGES | EDGE_CHANGES).get(kind, []) + MODES.get(kind, []):
+        before = list(leaves(struct, baseline.get((kind, next(iter(change.names)))), kind))
         after = list(leaves(struct, change.fields, kind))
         changed |= {
             leaf[0] for leaf in set(after) - unset if after.count(leaf) > before.count(leaf)
