@@ -96,7 +96,8 @@ def test_the_bootstrap_has_the_access_logs(site: Site) -> None:
 
 
 @pytest.mark.parametrize(
-    "kind", ["connect-proxy", "mesh-gateway", "ingress-gateway", "terminating-gateway"]
+    "kind",
+    ["connect-proxy", "mesh-gateway", "api-gateway", "ingress-gateway", "terminating-gateway"],
 )
 def test_a_stream_waits_for_its_registration_and_ends_with_it(site: Site, kind: str) -> None:
     call = xds(site, kind, site.login(kind))

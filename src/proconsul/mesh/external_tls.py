@@ -17,7 +17,7 @@ from proconsul.util.errors import ConfigError
 def credentials_of(target: ExternalTarget) -> ExternalCredentials:
     """Returns the content of the target's files, which is cached until they change."""
     paths = filter(None, (target.ca_file or trust.system_file(), target.cert_file, target.key_file))
-    return _read_credentials(target, tuple(map(_file_version, paths)))
+    return _read_credentials(target, tuple(map(file_version, paths)))
 
 
 def context_for(target: ExternalTarget, alpn: str = "") -> ssl.SSLContext:
@@ -25,7 +25,8 @@ def context_for(target: ExternalTarget, alpn: str = "") -> ssl.SSLContext:
     return _client_context(credentials_of(target), alpn)
 
 
-def _file_version(path: str) -> tuple[int, ...]:
+def file_version(path: str) -> tuple[int, ...]:
+    """Returns a value that changes with the file. It is empty if the file cannot be found."""
     try:
         status = Path(path).stat()
     except (OSError, ValueError):

@@ -81,7 +81,7 @@ _ROUTE_POLICY = {
         "AllowOrigins": ["https://a.test"], "AllowMethods": ["PUT"], "AllowHeaders": ["a"],
         "ExposeHeaders": ["b"], "AllowCredentials": True, "MaxAge": "1m",
     },
-    "RateLimit": {"Requests": 90_000, "RequestsPerClient": 90_000, "Interval": "1s"},
+    "RateLimit": {"Requests": 90_000, "RequestsPerClient": 80_000, "Interval": "1s"},
     **_META,
 }  # fmt: skip
 _TCP_ROUTE = {**_parents("db"), "Services": [{"Name": "db"}]}

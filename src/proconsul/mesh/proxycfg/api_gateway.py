@@ -6,13 +6,18 @@ certificate, therefore keeps its previous version until everything for the next 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE, thumbprints_of
 from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, APIGatewayConfigEntry
-from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
+from proconsul.domain.mesh.config_entries.certificates import (
+    FILE_SYSTEM_CERTIFICATE,
+    INLINE_CERTIFICATE,
+)
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE
 from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
@@ -20,11 +25,11 @@ from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY
 from proconsul.domain.mesh.config_entries.status import EntryStatus
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE
 from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
-from proconsul.mesh.envoy.edge.certificates import CertificateEntry
+from proconsul.mesh.envoy.edge.certificates import CertificateEntry, CertificateFileState
 from proconsul.mesh.envoy.edge.gateway import APIGatewaySnapshot
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 from proconsul.mesh.envoy.registrations import binds_of
-from proconsul.mesh.proxycfg import entry_queries, fetch
+from proconsul.mesh.proxycfg import certificate_files, entry_queries, fetch
 from proconsul.mesh.proxycfg.destinations import destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -69,20 +74,29 @@ def api_gateway_snapshot(
         routes=routes,
         route_inputs=RouteInputs(chains=chains, policies=route_policies, providers=providers),
         upstreams=upstreams,
-        certificates=_certificates(entry, inputs),
+        certificates=list(_certificates(entry, agent, inputs)),
         thumbprints=thumbprints_of(acme_entries.values()),
     )
 
 
-def _certificates(entry: APIGatewayConfigEntry, inputs: ProxyInputs) -> list[CertificateEntry]:
+def _certificates(
+    entry: APIGatewayConfigEntry, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Iterator[tuple[CertificateEntry, CertificateFileState]]:
     """Reads each by its name, because the gateway's token may read only the keys of its listeners."""
     named = {
         (reference.kind or INLINE_CERTIFICATE, reference.name)
         for listener in entry.listeners or ()
         for reference in listener.tls.certificates or ()
     }
-    found = (inputs.get(_certificate, kind, name) for kind, name in sorted(named))
-    return [certificate for certificate in found if isinstance(certificate, CertificateEntry)]
+    for kind, name in sorted(named):
+        stored = inputs.get(_certificate, kind, name)
+        if not isinstance(stored, CertificateEntry):
+            continue
+        files = None
+        if kind == FILE_SYSTEM_CERTIFICATE and agent.host is not None:
+            paths = stored.certificate, stored.private_key
+            files = inputs.get_local(certificate_files.file_state, *paths)
+        yield stored, files or CertificateFileState()
 
 
 async def _certificate(query: ProxyQuery, kind: str, name: str) -> ConfigEntry:

@@ -94,7 +94,7 @@ class ListenerBinding:
     @property
     def lacks_certificate(self) -> bool:
         """True if the listener has TLS, and none of its certificates exists."""
-        return bool(self.missing_certificates) and not self.certificates
+        return self.listener.tls.is_enabled and not self.certificates
 
     @property
     def is_usable(self) -> bool:

@@ -37,7 +37,7 @@ def listeners_by_port(binding: GatewayBinding) -> Ports:
 def scheme_of(bound: ListenerBinding) -> str:
     """Returns "http", "https", "tcp" or "tls"."""
     plain, secure = ("http", "https") if bound.listener.protocol == "http" else ("tcp", "tls")
-    return secure if bound.listener.tls.certificates else plain
+    return secure if bound.listener.tls.is_enabled else plain
 
 
 def redirect_table(ports: Ports, port: int, policy: GatewayPolicyConfigEntry) -> dict[str, int]:

@@ -1,7 +1,7 @@
 """The certificates that an API gateway shows, and which of them a server name (SNI) selects.
 
-Each is a resource of its own (SDS), so a renewal changes no listener. Only Envoy can read the files of
-a `file-system-certificate`, so it chooses among those itself.
+Each is a resource of its own (SDS), so a renewal changes no listener. Certificates in files that the
+agent cannot read share a filter chain, in which Envoy chooses among them.
 """
 
 from __future__ import annotations
@@ -29,8 +29,16 @@ from proconsul.pki.certificates import load_certificate
 CertificateEntry = InlineCertificateConfigEntry | FileSystemCertificateConfigEntry
 
 
+class CertificateFileState(Struct, frozen=True):
+    """What the agent sees of the files of a certificate."""
+
+    version: str = ""
+    leaf_pem: str | None = None
+    """None if the agent cannot read the file, and "" if there is no certificate in it."""
+
+
 class ServedCertificate(Struct, frozen=True):
-    """What decides when a certificate is shown. `names` is None for one in files."""
+    """What decides when a certificate is shown. `names` is None if only Envoy knows them."""
 
     secret: str
     names: tuple[str, ...] | None = None
@@ -54,9 +62,9 @@ class NameGroup(NamedTuple):
     """It is empty for the group of all other names, and of clients without SNI."""
 
 
-def certificate_secret(entry: CertificateEntry) -> Part:
+def certificate_secret(name: str, entry: CertificateEntry) -> Part:
     """Yields the secret. Envoy watches the directories of files, and so notices a replaced symlink."""
-    secret = Secret(name=_secret_name(entry))
+    secret = Secret(name=name)
     pair = secret.tls_certificate
     if isinstance(entry, FileSystemCertificateConfigEntry):
         pair.certificate_chain.filename = entry.certificate
@@ -67,11 +75,18 @@ def certificate_secret(entry: CertificateEntry) -> Part:
     yield XdsResource.of(secret.name, secret)
 
 
-def inspect_certificate(entry: CertificateEntry) -> ServedCertificate:
-    """Reads the names of a certificate. Raises an error if it is malformed."""
-    if isinstance(entry, FileSystemCertificateConfigEntry):
-        return ServedCertificate(_secret_name(entry))
-    leaf = load_certificate(entry.certificate)
+def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) -> ServedCertificate:
+    """Reads the names of a certificate. Raises ValueError if Envoy would reject it."""
+    for problem in entry.problems():  # Consul's servers store more than we do.
+        raise ValueError(problem)
+    # A new name makes Envoy read the files again.
+    secret = ":".join(filter(None, (entry.KIND, files.version, entry.name)))
+    pem = entry.certificate if isinstance(entry, InlineCertificateConfigEntry) else files.leaf_pem
+    if pem is None:
+        return ServedCertificate(secret)
+    if not pem:
+        raise ValueError(f"{entry.certificate} has no certificate in PEM, so replace the file")
+    leaf = load_certificate(pem)
     alternative = [
         name
         for extension in leaf.extensions
@@ -80,7 +95,7 @@ def inspect_certificate(entry: CertificateEntry) -> ServedCertificate:
     ]
     common = [str(row.value) for row in leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     return ServedCertificate(
-        secret=_secret_name(entry),
+        secret=secret,
         names=tuple(sorted({name.lower() for name in alternative or common})),
         expires_at_s=leaf.not_valid_after_utc.timestamp(),
         has_only_common_name=not alternative,
@@ -120,9 +135,5 @@ def _secrets_by_name(certificates: Sequence[ServedCertificate]) -> dict[str, tup
         # Consul shows the mesh's certificate for any contested name. We do if browsers accept none.
         is_ambiguous = len(rows) > 1 and rows[0].has_only_common_name
         secrets[name] = () if is_ambiguous else tuple(row.secret for row in rows)
-    in_files = tuple(row.secret for row in certificates if row.names is None)
-    return secrets | {ANY_HOST: in_files or (certificates[0].secret,)}
-
-
-def _secret_name(entry: CertificateEntry) -> str:
-    return f"{entry.KIND}:{entry.name}"
+    unnamed = tuple(row.secret for row in certificates if row.names is None)
+    return secrets | {ANY_HOST: unnamed or (certificates[0].secret,)}

@@ -29,6 +29,7 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.certificates import (
     CertificateEntry,
+    CertificateFileState,
     ServedCertificate,
     ServedListener,
     certificate_secret,
@@ -61,7 +62,7 @@ class APIGatewaySnapshot:
     route_inputs: RouteInputs
     upstreams: Mapping[str, ResolvedUpstream]
     """By name, for every backend of `routes` that has a discovery chain."""
-    certificates: Sequence[CertificateEntry] = field(repr=False)
+    certificates: Sequence[tuple[CertificateEntry, CertificateFileState]] = field(repr=False)
     thumbprints: Mapping[str, str] = field(default_factory=dict)
     """The ACME account of each hostname whose challenges the gateway responds to."""
 
@@ -91,12 +92,14 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     return assembly.finish()
 
 
-def _add_certificates(assembly: Assembly, entries: Sequence[CertificateEntry]) -> _Certificates:
+def _add_certificates(
+    assembly: Assembly, entries: Sequence[tuple[CertificateEntry, CertificateFileState]]
+) -> _Certificates:
     served = {}
-    for entry in entries:
+    for entry, files in entries:
         name = f"the {entry.KIND} {entry.name}"
-        certificate = assembly.share(name, name, inspect_certificate, entry)
-        if certificate and assembly.add(name, certificate_secret, entry):
+        certificate = assembly.share(name, name, inspect_certificate, entry, files)
+        if certificate and assembly.add(name, certificate_secret, certificate.secret, entry):
             served[entry.KIND, entry.name] = certificate
     return served
 
@@ -152,6 +155,6 @@ def _add_routes(
         routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
         routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
         add_redirects(routes, redirect_table(ports, port, policy))
-        if not any(bound.listener.tls.certificates for bound in listeners):
+        if not any(bound.listener.tls.is_enabled for bound in listeners):
             add_challenges(routes, thumbprints)
         assembly.resources.append(XdsResource.of(routes.name, routes))

@@ -52,7 +52,7 @@ class GatewayPort(Struct, frozen=True):
     @property
     def has_tls(self) -> bool:
         """True if any listener asks for TLS."""
-        return any(served.listener.tls.certificates for served in self.listeners)
+        return any(served.listener.tls.is_enabled for served in self.listeners)
 
 
 def http_listeners(port: GatewayPort, policy: GatewayPolicyConfigEntry) -> Part:
