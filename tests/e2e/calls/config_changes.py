@@ -18,9 +18,8 @@ from tests.e2e.calls.entries import EXPORTS, LINKED, PEER, Fields, listeners, so
 from tests.e2e.calls.plan import ALL_SERVICES, CANARY, EXTERNAL, SERVICES, SPARE, TWINS
 
 LEFT_OUT = {
-    r".*(?<!Certificates)\.(Kind|CreateIndex|ModifyIndex|Precedence|ParsedFromCheck|Legacy\w+)|[\w-]+\.Name": (
-        "The fields that identify an entry, or that the servers set"
-    ),
+    r".*(?<!Certificates)\.(Kind|CreateIndex|ModifyIndex|Precedence|ParsedFromCheck|Legacy\w+)"
+    r"|[\w-]+\.Name": ("The fields that identify an entry, or that the servers set"),
     r".*\.(Namespace|Partition|Sources\.Type)": (
         "`Namespace`, `Partition` and a source's `Type`, which have one valid value"
     ),

@@ -64,6 +64,7 @@ def changed_types(before: ResourceSet, after: ResourceSet) -> set[str]:
 async def test_a_route_keeps_its_backend_until_the_new_one_in_a_peer_is_known() -> None:
     async with edge() as cluster:
         before = await cluster.resources()
+        cluster.servers.responses[f"{methods.DISCOVERY_CHAIN_GET} far"] = None  # It hangs.
         store_routes(cluster, http_route("shop", rule("far")))
         assert await cluster.resources() == before
         redirect = entry("service-resolver", "far", Redirect={"Service": "db", "Peer": "east"})

@@ -14,9 +14,13 @@ from http import HTTPStatus
 from itertools import chain
 
 from envoy.config.route.v3.route_components_pb2 import Route, VirtualHost
+from msgspec import structs
 
 from proconsul.domain.golang.regexp import RegexpError
-from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    APIGatewayListener,
+    APIGatewayTLSConfiguration,
+)
 from proconsul.domain.mesh.config_entries.http_route import HTTPService
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of, route_table
@@ -104,6 +108,8 @@ def _add_route(
         {name: inputs.policies[name]} if name in inputs.policies else {},
         inputs.providers,
     )
+    # Otherwise a new certificate would have all routes of its listener translated again.
+    listener = structs.replace(listener, tls=APIGatewayTLSConfiguration())
     translation = assembly.share(label, (configuration, label), _translate, listener, route, own)
     for service, reason in translation.failed_backends.items() if translation else ():
         assembly.leave_out(f"the backend {service} of {label}", reason)
