@@ -119,6 +119,7 @@ nav:
           - Commands: reference/commands.md
           - Services and checks: reference/services.md
           - Config entries: reference/config-entries.md
+          - API gateway: reference/api-gateway.md
           - Routes of API gateways: reference/gateway-routes.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
