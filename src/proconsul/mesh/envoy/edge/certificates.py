@@ -37,7 +37,7 @@ class CertificateFileState(Struct, frozen=True):
     """None if the agent cannot read the file, and "" if there is no certificate in it."""
 
 
-class ServedCertificate(Struct, frozen=True):
+class ShownCertificate(Struct, frozen=True):
     """What decides when a certificate is shown. `names` is None if only Envoy knows them."""
 
     secret: str
@@ -50,7 +50,7 @@ class ServedListener(NamedTuple):
     """A listener with its certificates. It has at least one if it uses TLS."""
 
     listener: APIGatewayListener
-    certificates: tuple[ServedCertificate, ...]
+    certificates: tuple[ShownCertificate, ...]
 
 
 class NameGroup(NamedTuple):
@@ -75,7 +75,7 @@ def certificate_secret(name: str, entry: CertificateEntry) -> Part:
     yield XdsResource.of(secret.name, secret)
 
 
-def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) -> ServedCertificate:
+def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) -> ShownCertificate:
     """Reads the names of a certificate. Raises ValueError if Envoy would reject it."""
     for problem in entry.problems():  # Consul's servers store more than we do.
         raise ValueError(problem)
@@ -83,7 +83,7 @@ def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) ->
     secret = ":".join(filter(None, (entry.KIND, files.version, entry.name)))
     pem = entry.certificate if isinstance(entry, InlineCertificateConfigEntry) else files.leaf_pem
     if pem is None:
-        return ServedCertificate(secret)
+        return ShownCertificate(secret)
     if not pem:
         raise ValueError(f"{entry.certificate} has no certificate in PEM, so replace the file")
     leaf = load_certificate(pem)
@@ -94,7 +94,7 @@ def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) ->
         for name in extension.value.get_values_for_type(x509.DNSName)
     ]
     common = [str(row.value) for row in leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
-    return ServedCertificate(
+    return ShownCertificate(
         secret=secret,
         names=tuple(sorted({name.lower() for name in alternative or common})),
         expires_at_s=leaf.not_valid_after_utc.timestamp(),
@@ -124,9 +124,9 @@ def group_server_names(listeners: Sequence[ServedListener]) -> list[NameGroup]:
     ]
 
 
-def _secrets_by_name(certificates: Sequence[ServedCertificate]) -> dict[str, tuple[str, ...]]:
+def _secrets_by_name(certificates: Sequence[ShownCertificate]) -> dict[str, tuple[str, ...]]:
     """Of a name's secrets, Envoy shows the first with a type of key that the client accepts."""
-    claims: dict[str, list[ServedCertificate]] = {}
+    claims: dict[str, list[ShownCertificate]] = {}
     for row in sorted(certificates, key=lambda row: (row.has_only_common_name, -row.expires_at_s)):
         for name in row.names or ():
             claims.setdefault(name, []).append(row)

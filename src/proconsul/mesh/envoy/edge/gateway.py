@@ -30,8 +30,8 @@ from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.certificates import (
     CertificateEntry,
     CertificateFileState,
-    ServedCertificate,
     ServedListener,
+    ShownCertificate,
     certificate_secret,
     inspect_certificate,
 )
@@ -43,7 +43,7 @@ from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 
-_Certificates = Mapping[tuple[str, str], ServedCertificate]
+_Certificates = Mapping[tuple[str, str], ShownCertificate]
 """By the kind and the name of their entries."""
 
 
