@@ -1,10 +1,14 @@
-"""Consul 1.16 and we read, refuse and show the entries of API gateways alike."""
+"""Consul 1.16 and we read, refuse and show the entries of API gateways alike. Its gateways run on our servers."""
 
 from __future__ import annotations
 
 import json
 import re
-from contextlib import closing
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +16,16 @@ import pytest
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.mesh.config_entries.forms import from_map
-from tests.interop.agent_support import AgentProcess, Agents, current, ready
-from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, TCP_ROUTE, inline_certificate, mutations
+from tests.interop.agent_support import OURS, AgentProcess, Agents, current, ready, until
+from tests.interop.envoy_support import envoy_binary
+from tests.support.edge_samples import (
+    GATEWAY,
+    HTTP_ROUTE,
+    JWT,
+    TCP_ROUTE,
+    inline_certificate,
+    mutations,
+)
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(300)]
 
@@ -53,3 +65,65 @@ def test_each_mutation_of_an_entry_has_the_same_result(tmp_path: Path) -> None:
             if (found := difference(consul, change, body))
         }
     assert differences.keys() == BY_THE_SPECIFICATION, json.dumps(differences, indent=1)
+
+
+def status_at(gateway: AgentProcess, certificate: str) -> int | None:
+    """Returns the status of a request, or None if the port is closed. It verifies the certificate."""
+    context = ssl.create_default_context(cadata=certificate)
+    context.check_hostname = False
+    with closing(HTTPSConnection(gateway.address, 8443, timeout=10, context=context)) as connection:
+        try:
+            connection.request("GET", "/", headers={"Host": "shop.a.test"})
+        except ConnectionRefusedError:
+            return None
+        return connection.getresponse().status
+
+
+@pytest.mark.parametrize("role", ["client", "secondary"])
+def test_consuls_gateway_serves_our_entries_except_while_they_need_a_jwt(
+    tmp_path: Path, role: str
+) -> None:
+    certificate = inline_certificate()
+    rule = {"Services": [{"Name": "web"}]}
+    keys = {"Remote": {"URI": "http://127.0.0.1/"}}
+    common: dict[str, Any] = {
+        "connect": {"enabled": True},
+        "primary_datacenter": "dc1",
+        "ports": {"grpc": 8502},
+    }
+    with closing(Agents(tmp_path)) as agents:
+        server = ready(agents.server(OURS, "s1", **common))
+        if role == "client":
+            consul = agents.client(current(), "c1", server, **common)
+        else:
+            consul = agents.server(
+                current(), "s2", datacenter="dc2", retry_join_wan=[server.address], **common
+            )
+        for entry in (
+            {"Kind": "service-defaults", "Name": "web", "Protocol": "http"},
+            {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys},
+            certificate,
+            GATEWAY,
+        ):
+            server.put("/v1/config", entry)
+        with running_gateway(ready(consul)):
+            for filters, status in (({}, 503), ({"JWT": JWT}, None), ({}, 503)):
+                server.put("/v1/config", HTTP_ROUTE | {"Rules": [rule | {"Filters": filters}]})
+                until(lambda status=status: status_at(consul, certificate["Certificate"]) == status)
+
+
+@contextmanager
+def running_gateway(consul: AgentProcess) -> Iterator[None]:
+    host = consul.address
+    consul.put(
+        "/v1/agent/service/register", {"Kind": "api-gateway", "Name": "edge", "Address": host}
+    )
+    flags = f"-http-addr={host}:8500 -grpc-addr={host}:8502 -admin-bind={host}:19000 -proxy-id=edge"
+    argv = [*consul.command, "connect", "envoy", "-bootstrap", *flags.split()]
+    bootstrap = subprocess.check_output(argv, text=True)
+    flags = "--disable-hot-restart --concurrency 1 --drain-time-s 1 -l error"
+    with subprocess.Popen([envoy_binary(), *flags.split(), "--config-yaml", bootstrap]) as envoy:
+        try:
+            yield
+        finally:
+            envoy.kill()

@@ -219,8 +219,7 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
     }
     theirs.put("/v1/config", {"Kind": "tcp-route", "Name": "kept"})
     theirs.put("/v1/config", HTTP | {"Name": "lua", "EnvoyExtensions": [lua]})
-    until(lambda: "tcp-route/kept" in str(ours2.cli(OURS, "federation", "status")), step=1)
-    assert ours2.cli(OURS, "federation", "status")[0] != 0
+    until(lambda: ours2.get("/v1/config/service-defaults/lua"))
 
     ours = beside(agents, theirs, acl=ACL)
     theirs2 = beside(agents, ours2, **dc2)

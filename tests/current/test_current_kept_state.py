@@ -154,10 +154,10 @@ def test_our_voter_has_all_rows_of_consul_and_passes_them_on(agents: Agents) -> 
     peer.config["data_dir"] = str(peer.path / "empty")
     peer.stop()
     ready(peer.start()).put("/v1/snapshot", saved(alone))
-    # Leaders remove the servers that gossip does not know, and Consul's controller binds routes again.
+    # Leaders remove the servers that gossip does not know, and bind routes again.
     # Each program stores the key of the CA under its own ID.
-    servers = "^FEDERATION_STATE|^CONNECT_CA_PROVIDER_STATE|'Node': b'(consul|voter)'"
-    for agent, rewritten in ((alone, servers), (peer, f"{servers}|api-gateway")):
+    rewritten = "api-gateway|^FEDERATION_STATE|^CONNECT_CA_PROVIDER_STATE|'Node': b'(consul|voter)'"
+    for agent in (alone, peer):
         lost = records_in(states[0][1]) - records_in(state_in(until(partial(saved, agent)))[1])
         assert [row for row in lost if not re.search(rewritten, row)] == []
     # Consul keeps its former roots in its cache if the restored ones have the same index.
@@ -238,8 +238,7 @@ def test_consul_gets_the_whole_state_even_if_our_server_did_not_leave(agents: Ag
     until(lambda: post(leader, f"/v1/operator/raft/transfer-leader?id={target}"))
     insist(replaced, "/v1/config", GATEWAY)
     assert replaced.get("/v1/config/mesh/mesh")["Meta"]
-    status, _, message = leader.request("GET", "/v1/config/api-gateway")
-    assert (status, b"edge" in message) == (501, True)
+    assert leader.get("/v1/config/api-gateway/edge")["Listeners"]
     assert leader.request("DELETE", "/v1/config/api-gateway/edge")[0] == 200
     assert not replaced.get("/v1/config/api-gateway")
 
