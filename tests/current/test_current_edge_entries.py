@@ -1,4 +1,4 @@
-"""Consul 1.16 and we read, refuse and show the entries of API gateways alike. Its gateways run on our servers."""
+"""Consul 1.16 and we read, refuse and show the entries of API gateways alike. Its gateways serve ours."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
@@ -106,10 +107,18 @@ def test_consuls_gateway_serves_our_entries_except_while_they_need_a_jwt(
             GATEWAY,
         ):
             server.put("/v1/config", entry)
-        with running_gateway(ready(consul)):
-            for filters, status in (({}, 503), ({"JWT": JWT}, None), ({}, 503)):
-                server.put("/v1/config", HTTP_ROUTE | {"Rules": [rule | {"Filters": filters}]})
-                until(lambda status=status: status_at(consul, certificate["Certificate"]) == status)
+        status = partial(status_at, ready(consul), certificate["Certificate"])
+        # Consul loses the discovery chain of a route that is bound again, so the gateway is registered anew.
+        for round_ in range(2):
+            server.put("/v1/config", HTTP_ROUTE | {"Rules": [rule]})
+            with running_gateway(consul):
+                until(lambda: status() == 503)
+                copied = consul.get("/v1/config/api-gateway/edge")
+                server.put("/v1/config", {"Kind": "service-defaults", "Name": f"other{round_}"})
+                until(partial(consul.get, f"/v1/config/service-defaults/other{round_}"))
+                assert consul.get("/v1/config/api-gateway/edge") == copied
+                server.put("/v1/config", HTTP_ROUTE | {"Rules": [rule | {"Filters": {"JWT": JWT}}]})
+                until(lambda: status() is None)
 
 
 @contextmanager
@@ -127,3 +136,4 @@ def running_gateway(consul: AgentProcess) -> Iterator[None]:
             yield
         finally:
             envoy.kill()
+    consul.put("/v1/agent/service/deregister/edge")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from hashlib import blake2b
 
 from msgspec.structs import replace
 
@@ -10,17 +11,19 @@ from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.codec.unknown_fields import decode_whole, encode_whole
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
-from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry
+from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
 from proconsul.domain.mesh.config_entries.resolve import Find, resolve
 from proconsul.domain.mesh.edge.readers import gateways_for_consul, with_gateways
 from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.mesh.config_entries.denials import read_denied
+from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, with_meta
@@ -171,14 +174,23 @@ def _shown_certificates(
 def _for_consul_secondary(
     store: Store, response: ce.IndexedGenericConfigEntries, kinds: set[str], index: int
 ) -> ce.IndexedGenericConfigEntries:
-    """Gateways get the newest index, since a route can open or close one, and Consul skips old entries."""
     entries = gateways_for_consul(
         response.whole(),
         store.tables.config_entries.values(),
         reads_files=c.FILE_SYSTEM_CERTIFICATE in kinds,
     )
     renewed = (
-        replace(entry, modify_index=index) if entry.KIND == c.API_GATEWAY else entry
-        for entry in entries
+        _with_hash(entry, index) if entry.KIND == c.API_GATEWAY else entry for entry in entries
     )
     return ce.IndexedGenericConfigEntries(entries=tuple(renewed))
+
+
+def _with_hash(entry: c.ConfigEntry, index: int) -> OpaqueEntry:
+    """Makes Consul copy a gateway exactly if it differs, even if only a route has opened or closed it.
+
+    Consul skips an entry with an old index or a known hash. Each copy makes its proxies reload all routes.
+    """
+    gateway, unknown = decode_whole(bytes(ce.pack(entry)), c.APIGatewayConfigEntry)
+    digest = blake2b(encode_whole(content(gateway), unknown), digest_size=8).digest()
+    unknown[b"Hash"] = int.from_bytes(digest)
+    return opaque(entry.KIND, encode_whole(replace(gateway, modify_index=index), unknown), ["Hash"])

@@ -159,7 +159,7 @@ async def test_consul_gets_no_listener_that_it_would_serve_unprotected(server: S
         listed = await call(
             server, "ConfigEntry.ListAll", kinds=[c.API_GATEWAY, *kinds], token=MASTER
         )
-        return bool(listed.entries[0].listeners)
+        return bool(listed.from_wire(listed.to_wire()).entries[0].listeners)
 
     await write(server, PROVIDER)
     for body, is_open in (
