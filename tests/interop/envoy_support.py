@@ -59,7 +59,7 @@ class HandSource:
         self._changed = asyncio.Event()
 
     async def watch(
-        self, proxy_id: str, token: str, _domain: str, _node: str, _has_tunnels: bool
+        self, proxy_id: str, token: str, _domain: str, _node: str, _envoy: object
     ) -> AsyncGenerator[ResourceSet, None]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")

@@ -14,6 +14,7 @@ from proconsul.mesh.proxycfg.queries import ProxyQueries
 from proconsul.mesh.proxycfg.source import ProxySource
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.mesh.traffic.reader import EnvoyReader
+from proconsul.mesh.xds.requests import EnvoyTraits
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
 from proconsul.rpc.grpc.call import GrpcCall
 from proconsul.runtime.scope import TaskScope
@@ -68,11 +69,13 @@ def start_xds(
         settings = XdsConfig(acls=settings.acls, catalog_proxies=server.store.catalog.count_proxies)
 
     def watch(
-        proxy_id: str, token: str, domain: str, node: str, has_tunnels: bool
+        proxy_id: str, token: str, domain: str, node: str, envoy: EnvoyTraits
     ) -> AsyncGenerator[ResourceSet, None]:
         if remote is None or go_lower(node) in ("", go_lower(config.node_name)):
-            return local.watch(proxy_id, token, domain, has_tunnels=has_tunnels)
-        return remote.watch(proxy_id, token, domain, node)
+            return local.watch(
+                proxy_id, token, domain, has_tunnels=envoy.has_tunnels, envoy_version=envoy.version
+            )
+        return remote.watch(proxy_id, token, domain, node, envoy.version)
 
     xds = XdsServer(settings, watch)
     xds.shared.metrics = agent.metrics

@@ -30,7 +30,13 @@ from proconsul.domain.system_metadata import (
 )
 from proconsul.util.errors import WireError
 from proconsul.util.refusal import Refusal
-from proconsul.util.unsupported import NAMESPACES, asks_nothing, explain_field, explain_path
+from proconsul.util.unsupported import (
+    NAMESPACES,
+    PROXY_EXTENSIONS,
+    asks_nothing,
+    explain_field,
+    explain_path,
+)
 
 _SIDECAR = "sidecar_service"
 """This field is declared as a map, but the state machine reads it as a `ServiceBody`."""
@@ -112,8 +118,8 @@ def _is_guarded(field: Field) -> bool:
 
 
 def _is_unsupported(field: Field) -> bool:
-    # The community edition gives no meaning to namespaces either.
-    return explain_field(field.encode_name) not in ("", NAMESPACES)
+    # The community edition gives no meaning to namespaces either. Stored extensions work anywhere.
+    return explain_field(field.encode_name) not in ("", NAMESPACES, PROXY_EXTENSIONS)
 
 
 def _search(value: Any, wanted: Callable[[Field], bool]) -> list[Requirement]:

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proconsul/proto/xds.proto\x12\rproconsul.xds\"\xb0\x02\n\x0c\x44\x65ltaRequest\x12!\n\x04node\x18\x01 \x01(\x0b\x32\x13.proconsul.xds.Node\x12\x10\n\x08type_url\x18\x02 \x01(\t\x12\x11\n\tsubscribe\x18\x03 \x03(\t\x12\x13\n\x0bunsubscribe\x18\x04 \x03(\t\x12(\n\x08versions\x18\x05 \x03(\x0b\x32\x16.proconsul.xds.Version\x12\r\n\x05nonce\x18\x06 \x01(\t\x12$\n\x05\x65rror\x18\x07 \x01(\x0b\x32\x15.proconsul.xds.Status\x12\x30\n\x12subscribe_locators\x18\x08 \x03(\x0b\x32\x14.proconsul.xds.Named\x12\x32\n\x14unsubscribe_locators\x18\t \x03(\x0b\x32\x14.proconsul.xds.Named\"=\n\x04Node\x12\n\n\x02id\x18\x01 \x01(\t\x12)\n\x08metadata\x18\x03 \x01(\x0b\x32\x17.proconsul.xds.Metadata\"\x9d\x01\n\x08Metadata\x12.\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1d.proconsul.xds.Metadata.Entry\x1a\x1d\n\x05Value\x12\x14\n\x0cstring_value\x18\x03 \x01(\t\x1a\x42\n\x05\x45ntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12,\n\x05value\x18\x02 \x01(\x0b\x32\x1d.proconsul.xds.Metadata.Value\"\x15\n\x05Named\x12\x0c\n\x04name\x18\x01 \x01(\t\"(\n\x07Version\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\"\x19\n\x06Status\x12\x0f\n\x07message\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proconsul/proto/xds.proto\x12\rproconsul.xds\"\xb0\x02\n\x0c\x44\x65ltaRequest\x12!\n\x04node\x18\x01 \x01(\x0b\x32\x13.proconsul.xds.Node\x12\x10\n\x08type_url\x18\x02 \x01(\t\x12\x11\n\tsubscribe\x18\x03 \x03(\t\x12\x13\n\x0bunsubscribe\x18\x04 \x03(\t\x12(\n\x08versions\x18\x05 \x03(\x0b\x32\x16.proconsul.xds.Version\x12\r\n\x05nonce\x18\x06 \x01(\t\x12$\n\x05\x65rror\x18\x07 \x01(\x0b\x32\x15.proconsul.xds.Status\x12\x30\n\x12subscribe_locators\x18\x08 \x03(\x0b\x32\x14.proconsul.xds.Named\x12\x32\n\x14unsubscribe_locators\x18\t \x03(\x0b\x32\x14.proconsul.xds.Named\"b\n\x04Node\x12\n\n\x02id\x18\x01 \x01(\t\x12)\n\x08metadata\x18\x03 \x01(\x0b\x32\x17.proconsul.xds.Metadata\x12#\n\x05\x62uild\x18\x08 \x01(\x0b\x32\x14.proconsul.xds.Build\"n\n\x05\x42uild\x12-\n\x07version\x18\x01 \x01(\x0b\x32\x1c.proconsul.xds.Build.Numbers\x1a\x36\n\x07Numbers\x12\r\n\x05major\x18\x01 \x01(\r\x12\r\n\x05minor\x18\x02 \x01(\r\x12\r\n\x05patch\x18\x03 \x01(\r\"\x9d\x01\n\x08Metadata\x12.\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x1d.proconsul.xds.Metadata.Entry\x1a\x1d\n\x05Value\x12\x14\n\x0cstring_value\x18\x03 \x01(\t\x1a\x42\n\x05\x45ntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12,\n\x05value\x18\x02 \x01(\x0b\x32\x1d.proconsul.xds.Metadata.Value\"\x15\n\x05Named\x12\x0c\n\x04name\x18\x01 \x01(\t\"(\n\x07Version\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\"\x19\n\x06Status\x12\x0f\n\x07message\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,17 +34,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DELTAREQUEST']._serialized_start=45
   _globals['_DELTAREQUEST']._serialized_end=349
   _globals['_NODE']._serialized_start=351
-  _globals['_NODE']._serialized_end=412
-  _globals['_METADATA']._serialized_start=415
-  _globals['_METADATA']._serialized_end=572
-  _globals['_METADATA_VALUE']._serialized_start=475
-  _globals['_METADATA_VALUE']._serialized_end=504
-  _globals['_METADATA_ENTRY']._serialized_start=506
-  _globals['_METADATA_ENTRY']._serialized_end=572
-  _globals['_NAMED']._serialized_start=574
-  _globals['_NAMED']._serialized_end=595
-  _globals['_VERSION']._serialized_start=597
-  _globals['_VERSION']._serialized_end=637
-  _globals['_STATUS']._serialized_start=639
-  _globals['_STATUS']._serialized_end=664
+  _globals['_NODE']._serialized_end=449
+  _globals['_BUILD']._serialized_start=451
+  _globals['_BUILD']._serialized_end=561
+  _globals['_BUILD_NUMBERS']._serialized_start=507
+  _globals['_BUILD_NUMBERS']._serialized_end=561
+  _globals['_METADATA']._serialized_start=564
+  _globals['_METADATA']._serialized_end=721
+  _globals['_METADATA_VALUE']._serialized_start=624
+  _globals['_METADATA_VALUE']._serialized_end=653
+  _globals['_METADATA_ENTRY']._serialized_start=655
+  _globals['_METADATA_ENTRY']._serialized_end=721
+  _globals['_NAMED']._serialized_start=723
+  _globals['_NAMED']._serialized_end=744
+  _globals['_VERSION']._serialized_start=746
+  _globals['_VERSION']._serialized_end=786
+  _globals['_STATUS']._serialized_start=788
+  _globals['_STATUS']._serialized_end=813
 # @@protoc_insertion_point(module_scope)

@@ -29,12 +29,29 @@ class DeltaRequest(_message.Message):
     def __init__(self, node: _Optional[_Union[Node, _Mapping]] = ..., type_url: _Optional[str] = ..., subscribe: _Optional[_Iterable[str]] = ..., unsubscribe: _Optional[_Iterable[str]] = ..., versions: _Optional[_Iterable[_Union[Version, _Mapping]]] = ..., nonce: _Optional[str] = ..., error: _Optional[_Union[Status, _Mapping]] = ..., subscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ..., unsubscribe_locators: _Optional[_Iterable[_Union[Named, _Mapping]]] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("id", "metadata")
+    __slots__ = ("id", "metadata", "build")
     ID_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
+    BUILD_FIELD_NUMBER: _ClassVar[int]
     id: str
     metadata: Metadata
-    def __init__(self, id: _Optional[str] = ..., metadata: _Optional[_Union[Metadata, _Mapping]] = ...) -> None: ...
+    build: Build
+    def __init__(self, id: _Optional[str] = ..., metadata: _Optional[_Union[Metadata, _Mapping]] = ..., build: _Optional[_Union[Build, _Mapping]] = ...) -> None: ...
+
+class Build(_message.Message):
+    __slots__ = ("version",)
+    class Numbers(_message.Message):
+        __slots__ = ("major", "minor", "patch")
+        MAJOR_FIELD_NUMBER: _ClassVar[int]
+        MINOR_FIELD_NUMBER: _ClassVar[int]
+        PATCH_FIELD_NUMBER: _ClassVar[int]
+        major: int
+        minor: int
+        patch: int
+        def __init__(self, major: _Optional[int] = ..., minor: _Optional[int] = ..., patch: _Optional[int] = ...) -> None: ...
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    version: Build.Numbers
+    def __init__(self, version: _Optional[_Union[Build.Numbers, _Mapping]] = ...) -> None: ...
 
 class Metadata(_message.Message):
     __slots__ = ("entries",)

@@ -16,8 +16,11 @@ NAMESPACES = enterprise("Namespaces")
 PARTITIONS = enterprise("Partitions")
 SAMENESS_GROUPS = enterprise("Sameness groups")
 API_GATEWAY = "The API gateway is not supported: use an ingress gateway"
-ENVOY_EXTENSIONS = (
-    "Envoy extensions are not supported: use the envoy_*_json settings in the proxy's Config"
+LAMBDA = "AWS Lambda is not supported: call the function's URL through a terminating gateway"
+LAMBDA_EXTENSION = "builtin/aws/lambda"
+EXTENSION_SETTINGS = "Some settings of Envoy extensions are not supported: change them"
+PROXY_EXTENSIONS = (
+    "Envoy extensions in a registration are not supported: set them in service-defaults"
 )
 RESOURCE_API = "The v2 resource API is not supported: use the catalog and config entries"
 LOGINS = "Logins with AWS or in a browser are not supported: use an auth method of the type jwt"
@@ -51,7 +54,7 @@ _FIELDS = {
     "samenessgroup": SAMENESS_GROUPS,
     "sourcesamenessgroup": SAMENESS_GROUPS,
     "namespacerules": NAMESPACES,
-    "envoyextensions": ENVOY_EXTENSIONS,
+    "envoyextensions": PROXY_EXTENSIONS,
     "ratelimits": enterprise("Rate limits of services"),
     "prioritizebylocality": enterprise("Priorities by locality"),
     "failoverpolicy": enterprise("Failover policies"),

@@ -17,6 +17,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
+from proconsul.mesh.xds.requests import EnvoyTraits
 from proconsul.net import tcp
 from proconsul.net.buffer import StreamError
 from proconsul.util.address import Address
@@ -75,7 +76,13 @@ class Envoy:
         known = re.search(r"[0-9a-f-]{36}\.consul", " ".join(self.resources.of_type(CLUSTER)))
         try:
             async with aclosing(
-                watch(self._id, self._token, known[0] if known else "", "", self._has_tunnels)
+                watch(
+                    self._id,
+                    self._token,
+                    known[0] if known else "",
+                    "",
+                    EnvoyTraits(self._has_tunnels),
+                )
             ) as updates:
                 async for resources in updates:
                     self._process.call_soon(self._apply, resources)

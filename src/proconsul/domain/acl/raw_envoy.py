@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from msgspec import UnsetType
+from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.access_logs import AccessLogs
@@ -35,7 +36,7 @@ def raw_settings(
         texts = {"Path": logs.path, "JSONFormat": logs.json_format, "TextFormat": logs.text_format}
         yield from ((f"AccessLogs.{name}", text) for name, text in texts.items() if text)
     for extension in extensions or ():
-        yield "EnvoyExtensions", (extension.name, extension.arguments or {})
+        yield "EnvoyExtensions", replace(extension, arguments=extension.arguments or {})
 
 
 def raw_settings_of(proxy: ConnectProxyConfig) -> Iterator[RawSetting]:

@@ -18,6 +18,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
+from proconsul.domain.mesh.extensions.scope import placeholders
 from proconsul.domain.mesh.intentions import types as ixn
 
 StructT = TypeVar("StructT", bound=Struct)
@@ -29,7 +30,7 @@ WITHHELD = "withheld-from-branch"
 It is also the description of a source that only the copy denies."""
 
 _COMMON = "kind name create_index modify_index"
-_PROXIES = "mode transparent_proxy mutual_tls_mode mesh_gateway expose"
+_PROXIES = "mode transparent_proxy mutual_tls_mode mesh_gateway expose envoy_extensions"
 _FIELDS = {
     c.MESH: "transparent_proxy allow_enabling_permissive_mutual_tls validate_clusters tls http peering",
     c.PROXY_DEFAULTS: f"{_PROXIES} config access_logs",
@@ -108,6 +109,8 @@ def _without_notes(entry: c.ConfigEntry) -> c.ConfigEntry:
 
 def _without_credentials(entry: c.ConfigEntry) -> c.ConfigEntry:
     """Removes the values of headers, raw Envoy configuration and JWT requirements."""
+    if isinstance(entry, c.ProxyConfigEntry | c.ServiceConfigEntry) and entry.envoy_extensions:
+        entry = replace(entry, envoy_extensions=placeholders(entry.envoy_extensions) or UNSET)
     match entry:
         case c.ProxyConfigEntry(config=config) if config:
             kept = {key: value for key, value in config.items() if _is_plain_setting(key, value)}

@@ -36,6 +36,7 @@ from proconsul.mesh.config_entries.admission import (
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.denials import write_denied
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
+from proconsul.mesh.config_entries.extensions import authorize_extensions, check_extensions
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
@@ -73,6 +74,7 @@ class ConfigEntries:
             self._require_write(entry, call)  # before the work of parsing patterns and filters
         await validate_entry(entry)
         self._require_write(entry, call)
+        await check_extensions(context, entry)
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
         require_datacenter_support(context, entry)
@@ -146,6 +148,7 @@ class ConfigEntries:
         require(stored is None or stored.can_write(call.authorizer))
         approved = stored.raw_envoy_settings() if stored else ()
         authorize_raw_settings(call.authorizer, entry.raw_envoy_settings(), approved)
+        authorize_extensions(self._context.store, entry, call.authorizer)
 
     async def delete(
         self, request: ce.ConfigEntryRequest, call: Call

@@ -129,7 +129,12 @@ class CatalogSource:
         self._shared = SharedParts()
 
     async def watch(
-        self, proxy_id: str, token: str, naming_domain: str, node: str
+        self,
+        proxy_id: str,
+        token: str,
+        naming_domain: str,
+        node: str,
+        envoy_version: tuple[int, ...] = (),
     ) -> AsyncGenerator[ResourceSet, None]:
         """Yields the proxy's resources once it is registered, and whenever they change.
 
@@ -150,7 +155,9 @@ class CatalogSource:
                 shared=self._shared,
             )
             async with aclosing(
-                source.watch(proxy_id, token, naming_domain, stands_by=False)
+                source.watch(
+                    proxy_id, token, naming_domain, stands_by=False, envoy_version=envoy_version
+                )
             ) as updates:
                 yield await anext(updates)  # noqa: ASYNC119 - the caller uses aclosing
                 with self._balancer.serving(key, lambda why: registry.end(ProxyShedError(why))):

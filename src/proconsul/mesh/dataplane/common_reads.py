@@ -23,7 +23,7 @@ _CATALOG_RULES = PolicyRules(
     prefix={Resource.NODE: (Rule("", READ),), Resource.SERVICE: (Rule("", READ, DENY),)}
 )
 _OF_THIS_DATACENTER = frozenset({
-    fetch.chain, fetch.destinations, fetch.linked_services, fetch.mesh, fetch.protocol,
+    fetch.chain, fetch.destinations, fetch.linked_services, fetch.mesh, fetch.central,
     fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, mesh_instances,
     links.next_hops, links.outbound_only, links.round_trips_ms, imports.service, imports.services,
 })  # fmt: skip

@@ -34,9 +34,14 @@ _BEFORE_URI = 'By=[^;,]+;Hash=[0-9a-f]+;(?:(?:Cert|Chain|Subject)="[^"]*";)*URI=
 _AFTER_URI = '(?:;DNS=[^;,"]*)*'
 
 
+def header_pattern(identity: str) -> str:
+    """Returns a regular expression for a whole header, given one for the URI of its only certificate."""
+    return _BEFORE_URI + identity + _AFTER_URI
+
+
 def describes(header: str, identity: str) -> HeaderMatcher:
     """Matches a header with one certificate, whose only URI fits the regular expression `identity`."""
-    return header_matcher(header, string_matcher(regex=_BEFORE_URI + identity + _AFTER_URI))
+    return header_matcher(header, string_matcher(regex=header_pattern(identity)))
 
 
 def has_single_uri(identity: str) -> HeaderMatcher:

@@ -17,6 +17,8 @@ ANY = "*"
 """As the last part of a name in `Leases.renewed`, it stands for all further parts."""
 OTHERWISE = "|"
 """It joins two names in `Leases.held`. The second counts if `renewed` says nothing about the first."""
+_CHECK = "!"
+"""The prefix of the names from `checked_by`."""
 _KEY = "proconsul"
 _PARTS_MAX = 8
 
@@ -41,6 +43,19 @@ def lease_name(*parts: str) -> str:
 def holding(*parts: str) -> Leases:
     """Returns a single lease, which lasts as long as any chain of the listener holds it."""
     return Leases({lease_name(*parts): 0})
+
+
+def checked_by(*parts: str) -> Leases:
+    """Returns the mark of a check, such as an authorizer. Earlier chains without it end (ADR 74).
+
+    It needs no renewal, so the removal of a check closes nothing.
+    """
+    return Leases({_CHECK + lease_name(*parts): 0})
+
+
+def checks_in(leases: Mapping[str, object]) -> set[str]:
+    """Returns the names that come from `checked_by`."""
+    return {name for name in leases if name.startswith(_CHECK)}
 
 
 def set_leases(chain: FilterChain, leases: Leases) -> None:
@@ -79,6 +94,8 @@ def pop_allows_earlier_inspection(listener: Listener) -> bool:
 def are_renewed(held: Mapping[str, int], renewed: Mapping[str, int | None]) -> bool:
     """Returns True if none of the leases has ended. The most specific name in `renewed` decides."""
     for name, generation in held.items():
+        if name.startswith(_CHECK):
+            continue
         current = next((renewed[key] for key in _keys_for(name) if key in renewed), None)
         if current is None or current > generation:
             return False

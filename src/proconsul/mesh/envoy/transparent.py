@@ -98,7 +98,7 @@ def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> 
             http_hosts.setdefault(dialed.port, {})[dialed.host] = None
     for dialed, upstream in outbound.upstreams.items():
         chain = upstream.chain
-        name = f"{chain.service_name}:{dialed.host}:{dialed.port}"
+        name = dialed_name(dialed, upstream)
         assembly.share_group(name, (source, name), add_clusters, source, upstream)
         if chain.protocol in HTTP_PROTOCOLS and not is_ip(dialed.host):
             http_hosts.setdefault(dialed.port, {})[dialed.host] = chain
@@ -116,6 +116,11 @@ def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> 
     for port, hosts in http_hosts.items():
         assembly.add(_host_routes_name(port), _host_routes, port, hosts, is_open)
     assembly.add(OUTBOUND_LISTENER, _listener, outbound.bind, filters, sorted(http_hosts), is_open)
+
+
+def dialed_name(dialed: Dialed, upstream: ResolvedUpstream) -> str:
+    """Returns the name of the filter chain and of the routes for one address of an upstream."""
+    return f"{upstream.chain.service_name}:{dialed.host}:{dialed.port}"
 
 
 def _encoded(proxy: Filter, name: str = "") -> bytes:

@@ -27,6 +27,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import provider_
 from proconsul.domain.mesh.config_entries.upstream_config import as_config
 from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+from proconsul.domain.mesh.extensions.scope import inbound_guards
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION
 from proconsul.domain.mesh.rules import (
@@ -89,6 +90,13 @@ class Instances(Struct, frozen=True):
     def is_healthy(self) -> bool:
         """True if an instance gets calls."""
         return any(endpoint.healthy for endpoint in self.endpoints)
+
+
+class CentralSettings(Struct, frozen=True):
+    """What `proxy-defaults` and `service-defaults` say about a service, whatever its registrations say."""
+
+    protocol: str = "tcp"
+    extensions: list[catalog.EnvoyExtension] = []
 
 
 async def trust(query: ProxyQuery) -> ProxyTrust | None:
@@ -165,11 +173,20 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     )
 
 
-async def protocol(query: ProxyQuery, service: str) -> str:
-    """Returns the protocol that config entries give a service."""
+async def central(query: ProxyQuery, service: str) -> CentralSettings:
+    """Returns the settings that config entries give a service."""
     request = mesh_requests.ServiceConfigRequest(name=service)
     response = await query.next(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
-    return Settings(response.proxy_config).text("protocol").lower() or "tcp"
+    protocol = Settings(response.proxy_config).text("protocol").lower() or "tcp"
+    return CentralSettings(protocol, response.envoy_extensions or [])
+
+
+async def is_guarded(query: ProxyQuery, service: str) -> bool:
+    """Returns True if a service's own entry has an extension that must check all its calls."""
+    entry = await _entry(query, kinds.SERVICE_DEFAULTS, service)
+    return isinstance(entry, kinds.ServiceConfigEntry) and bool(
+        inbound_guards(entry.envoy_extensions)
+    )
 
 
 async def chain(
@@ -202,8 +219,8 @@ async def upstream_limits(query: ProxyQuery, service: str) -> dict[str, int]:
     """Returns `UpstreamConfig.Defaults.Limits` of a `service-defaults` entry."""
     query.make_optional()
     entry = await _entry(query, kinds.SERVICE_DEFAULTS, service)
-    central = entry.upstream_config if isinstance(entry, kinds.ServiceConfigEntry) else None
-    limits = central and central.defaults and central.defaults.limits
+    config = entry.upstream_config if isinstance(entry, kinds.ServiceConfigEntry) else None
+    limits = config and config.defaults and config.defaults.limits
     return as_config(limits) if limits else {}
 
 

@@ -12,7 +12,6 @@ from proconsul.domain.mesh.local_listeners import (
     parse_alias,
 )
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
-from proconsul.mesh.envoy.access import access_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.registrations import ANY_ADDRESS
@@ -31,11 +30,8 @@ from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.util import socket_paths
 from proconsul.util.address import is_ip
 from proconsul.util.steps import Steps
-from proconsul.util.unsupported import ENVOY_EXTENSIONS
 
 LOOPBACK = "127.0.0.1"
-_AUTHORIZING = frozenset({"builtin/ext-authz", "builtin/lua", "builtin/wasm"})
-"""These Envoy extensions can reject calls, so leaving them out could widen access."""
 
 
 def sidecar_snapshot(
@@ -50,7 +46,7 @@ def sidecar_snapshot(
     leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
     access = inputs.get(fetch.access, service, agent.default_allows)
     peers = calling_peers(inputs, trust, service) if access and access.may_have_peers else ()
-    protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
+    central = inputs.get(fetch.central, service)
     collector = Upstreams(inputs, agent, trust)
     upstreams: list[tuple[Bind, ResolvedUpstream]] = []
     for wanted in proxy.upstreams or ():
@@ -66,15 +62,9 @@ def sidecar_snapshot(
     if proxy.mode == TRANSPARENT:
         outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
     mesh = inputs.get(fetch.mesh)
-    if leaf is None or access is None or protocol is None or mesh is None:
+    if leaf is None or access is None or central is None or mesh is None:
         return None
-    for extension in proxy.envoy_extensions or ():
-        inputs.leave_out(f"the extension {extension.name}", ENVOY_EXTENSIONS)
-        if extension.required or extension.name in _AUTHORIZING:
-            inputs.leave_out(
-                "inbound access", f"all calls are denied without the extension {extension.name}"
-            )
-            access = access_of((), default_allows=False)
+    protocol = settings.text("protocol").lower() or central.protocol
     application, exposed = _local_targets(sidecar, agent, inputs)
     application_socket = proxy.local_service_socket_path or ""
     if _is_forbidden(application_socket, agent, inputs):

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
@@ -55,6 +55,9 @@ from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.util.steps import Steps
 
+if TYPE_CHECKING:
+    from proconsul.mesh.envoy.extensions.plan import ExtensionPlan
+
 log = logging.getLogger("proconsul.proxycfg")
 
 PAUSE_S = 0.005
@@ -92,17 +95,31 @@ KINDS: Mapping[str, ProxyKind] = {
 
 def _collect(
     proxy: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
-) -> Steps[tuple[Any, ProxyOptions] | None]:
-    """Returns the snapshot and the options of a proxy, or None if something is missing."""
+) -> Steps[tuple[Any, ProxyOptions, ExtensionPlan | None] | None]:
+    """Returns the snapshot, the options and the extensions of a proxy, or None if something is missing."""
     mesh = MeshConfigEntry() if proxy.kind == MESH_GATEWAY else inputs.get(fetch.mesh)
     snapshot = yield from KINDS[proxy.kind].snapshot(proxy, agent, inputs)
     if proxy.kind == MESH_GATEWAY and snapshot and snapshot.exports:
         # Only exports make it end TLS. The settings for HTTP could remove the caller's identity.
         entry = inputs.get_section("the TLS settings", fetch.mesh)
         mesh = MeshConfigEntry(tls=entry.tls if entry else None)
-    if snapshot is None or mesh is None:
+    # The agent's copy of the defaults may be missing or stale, so it cannot say that there is no authorizer.
+    service = _represented(proxy)
+    is_extensible = proxy.kind in (CONNECT_PROXY, API_GATEWAY)
+    central = inputs.get(fetch.central, service) if is_extensible else fetch.CentralSettings()
+    if snapshot is None or mesh is None or central is None:
         return None
-    return snapshot, ProxyOptions.of(proxy, mesh)
+    plan = None
+    if is_extensible and (central.extensions or proxy.proxy.envoy_extensions):
+        from proconsul.mesh.proxycfg.extensions import plan_extensions
+
+        plan = yield from plan_extensions(proxy, service, central, agent, inputs)
+    return snapshot, ProxyOptions.of(proxy, mesh), plan
+
+
+def _represented(proxy: NodeService) -> str:
+    """Returns the service for which a proxy acts."""
+    return proxy.proxy.destination_service_name if proxy.kind == CONNECT_PROXY else proxy.service
 
 
 class _Builder:
@@ -111,13 +128,22 @@ class _Builder:
     def __init__(self, shared: SharedParts) -> None:
         self._parts = Assembly(shared)
         self._parts_with_options = Assembly()
+        self._parts_with_extensions: Assembly | None = None
+        self.plan: ExtensionPlan | None = None
         self.snapshot: Any = None
         self.options = ProxyOptions()
 
-    async def build(self, proxy: NodeService, snapshot: Any, options: ProxyOptions) -> ResourceSet:
+    async def build(
+        self,
+        proxy: NodeService,
+        snapshot: Any,
+        options: ProxyOptions,
+        plan: ExtensionPlan | None = None,
+    ) -> ResourceSet:
         """Most resources take less time to build than to hand to a thread."""
         self.snapshot = snapshot
         self.options = options
+        self.plan = plan
         build = partial(KINDS[proxy.kind].resources, snapshot, self._parts)
         if options != ProxyOptions():
             built = await compute(lambda: apply_options(build(), options, self._parts_with_options))
@@ -125,9 +151,17 @@ class _Builder:
             built = await compute(build)
         else:
             built = build()
+        if plan is not None:
+            built = await compute(self._extend, built, plan)
         # A mesh gateway selects its other clusters by server name, so a removed one would get new calls.
         prefix = CLUSTER_PREFIX if proxy.kind == MESH_GATEWAY else ""
         return replace(built, cluster_grace_s=CLUSTER_GRACE_S, grace_prefix=prefix)
+
+    def _extend(self, built: ResourceSet, plan: ExtensionPlan) -> ResourceSet:
+        from proconsul.mesh.envoy.extensions.apply import apply_extensions
+
+        parts = self._parts_with_extensions = self._parts_with_extensions or Assembly()
+        return apply_extensions(built, self.snapshot, plan, self.options, parts)
 
 
 def _is_small(snapshot: Any) -> bool:
@@ -214,6 +248,7 @@ class ProxySource:
         *,
         stands_by: bool = True,
         has_tunnels: bool = False,
+        envoy_version: tuple[int, ...] = (),
     ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
@@ -224,6 +259,7 @@ class ProxySource:
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.attach(naming_domain)
             state.inputs.envoy_has_tunnels = has_tunnels
+            state.inputs.envoy_version = envoy_version
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:
                     yield resources  # noqa: ASYNC119 - the caller uses aclosing
@@ -253,7 +289,7 @@ class ProxySource:
                 owner = self._standby.owner_of(proxy)
                 collecting = _collect(proxy, self._environment, inputs)
                 found = await run_steps(inputs.compute(reading.token(registered), collecting))
-                snapshot, options = found or (None, builder.options)
+                snapshot, options, plan = found or (None, builder.options, None)
                 if inputs.is_token_unknown and reading.replace(registered):
                     continue
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):
@@ -265,11 +301,9 @@ class ProxySource:
                 if (banner := await current_banner()) and snapshot is not None:
                     fault = snapshot.banner if banner is Banner.READY else None
                     snapshot = replace(snapshot, banner=fault or banner)
-                if snapshot is not None and (snapshot, options) != (
-                    builder.snapshot,
-                    builder.options,
-                ):
-                    resources = await builder.build(proxy, snapshot, options)
+                built = (builder.snapshot, builder.options, builder.plan)
+                if snapshot is not None and (snapshot, options, plan) != built:
+                    resources = await builder.build(proxy, snapshot, options, plan)
                     yield resources
                 problems = {*inputs.problems, *resources.problems}
                 for problem in problems - logged:
@@ -343,9 +377,7 @@ class ProxySource:
         if not authorizer.service_write_any():
             raise ProxyDeniedError("permission denied")
         service = self._registered(proxy_id)
-        is_sidecar = service.kind == CONNECT_PROXY
-        name = service.proxy.destination_service_name if is_sidecar else service.service
-        if not authorizer.service_write(name):
+        if not authorizer.service_write(_represented(service)):
             raise ProxyDeniedError("permission denied")
         return service
 

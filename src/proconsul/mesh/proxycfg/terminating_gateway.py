@@ -13,6 +13,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceResolverSubset,
 )
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
+from proconsul.domain.mesh.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.mesh.envoy.clusters import CONNECT_TIMEOUT_S
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -86,7 +87,7 @@ def _service(
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     subsets = {}
     leaf = inputs.get_section(f"the certificate of {name}", fetch.leaf, name, ())
-    protocol = inputs.get_section(f"the protocol of {name}", fetch.protocol, name)
+    central = inputs.get_section(f"the protocol of {name}", fetch.central, name)
     access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
         found = inputs.get_section(
@@ -102,13 +103,16 @@ def _service(
         for address in destination.addresses or ():
             subsets[destination_subset(address)] = (ClusterEndpoint(address, destination.port),)
     mesh = inputs.get(fetch.mesh)
-    if leaf is None or protocol is None or access is None or mesh is None:
+    if leaf is None or central is None or access is None or mesh is None:
+        return None
+    if inbound_guards(central.extensions) and inputs.get(fetch.is_guarded, name) is not False:
+        inputs.leave_out(name, "only a sidecar can apply the Envoy extension that checks its calls")
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
     return ExternalService(
         link=link,
         leaf=leaf,
-        protocol=protocol,
+        protocol=central.protocol,
         access=access,
         subsets={label: permitted(name, endpoints) for label, endpoints in subsets.items()},
         connect_timeout_s=timeout_s,

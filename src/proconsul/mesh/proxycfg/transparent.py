@@ -142,7 +142,8 @@ def _allowed(service: str, mode: str, inputs: ProxyInputs) -> _Allowed | None:
     for name in sorted({*internal, *external}):
         config = configs.get(name, configs.get(WILDCARD)) or {}
         if name in destinations:  # it has no chain, which would know the protocol
-            config = {"protocol": inputs.get(fetch.protocol, name)} | config
+            own = inputs.get(fetch.central, name)
+            config = {"protocol": own and own.protocol} | config
         settings = merged_upstream(Upstream(destination_name=name), mode, config)
         upstreams.append(ImplicitUpstream(settings, destination=destinations.get(name)))
     return _Allowed(

@@ -16,14 +16,22 @@ METADATA_MAX = 256
 """How many entries of a node's metadata are searched for its name."""
 
 
+class EnvoyTraits(NamedTuple):
+    """What an Envoy reports about itself."""
+
+    has_tunnels: bool = False
+    """True if its bootstrap has the extensions for reverse tunnels."""
+    version: tuple[int, ...] = ()
+    """Major, minor and patch, or nothing if it is unknown."""
+
+
 class ProxyId(NamedTuple):
     """The name by which an Envoy asks for its configuration. Only its first request needs one."""
 
     service_id: str = ""
     node: str = ""
     """The node in the catalog. It is empty for a proxy of the agent that gets the request."""
-    has_tunnels: bool = False
-    """True if its bootstrap has the extensions for reverse tunnels."""
+    envoy: EnvoyTraits = EnvoyTraits()
 
 
 def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
@@ -43,7 +51,9 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
     if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
     has_tunnels = any(row.key == TUNNELS_KEY for row in metadata)
-    return ProxyId(message.node.id, node, has_tunnels), DeltaRequest(
+    numbers = message.node.build.version
+    version = (numbers.major, numbers.minor, numbers.patch) if numbers.major else ()
+    return ProxyId(message.node.id, node, EnvoyTraits(has_tunnels, version)), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

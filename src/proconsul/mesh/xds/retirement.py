@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from proconsul.mesh.envoy.leases import (
     are_renewed,
+    checks_in,
     has_leases,
     pop_allows_earlier_inspection,
     pop_leases,
@@ -157,10 +158,12 @@ def _carry_over(
     current = [
         replace(chain, added_at=earlier.pop(chain.name, chain).added_at) for chain in wanted.chains
     ]
+    checks = checks_in(renewed)
     retired = [
         replace(chain, retired_at=chain.retired_at or now)
         for chain in earlier.values()
-        if are_renewed(json.decode(chain.held, type=dict[str, int]), renewed)
+        if are_renewed(held := json.decode(chain.held, type=dict[str, int]), renewed)
+        and checks <= held.keys()
     ]
     kept = list(_within_limits(retired, current, now))
     if len(kept) < len(retired):

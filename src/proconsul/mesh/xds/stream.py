@@ -19,7 +19,7 @@ from proconsul.mesh.envoy.errors import ProxyDeniedError, ProxyShedError, Unknow
 from proconsul.mesh.envoy.names import trust_domain_of
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, encode
 from proconsul.mesh.xds.listener_history import ListenerHistory
-from proconsul.mesh.xds.requests import ProxyId, decode_request
+from proconsul.mesh.xds.requests import EnvoyTraits, ProxyId, decode_request
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.subscriptions import (
     DeltaRequest,
@@ -60,11 +60,11 @@ SMALL_LISTENERS_BYTES = 16 * 1024
 _LOGGED_CHARS_MAX = 4096
 _WARNINGS_MAX = 10
 
-ResourceWatch = Callable[[str, str, str, str, bool], AsyncGenerator[ResourceSet, None]]
+ResourceWatch = Callable[[str, str, str, str, EnvoyTraits], AsyncGenerator[ResourceSet, None]]
 """Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
 
 The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
-The fourth is the node that Envoy names, or "". The fifth is True if its bootstrap has reverse tunnels.
+The fourth is the node that Envoy names, or "".
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
 less for the removal of the rest. Raises the errors of `envoy.errors`, immediately or later. It
 is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
@@ -80,6 +80,8 @@ class SharedStreamState:
         self.metrics = Metrics()
         self.on_decision: Callable[[GrpcCall, str], None] = lambda *_: None
         """Gets a proxy's call and the denial, which is "" if the proxy is admitted."""
+        self.subscriptions: dict[GrpcCall, Subscriptions] = {}
+        """The state of each stream that has named its proxy."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -161,6 +163,7 @@ class XdsStream:
         self._call.subject = self._proxy_id
         self._call.node = proxy.node
         log.info("proxy %s connected", self._proxy_id)
+        self._shared.subscriptions[self._call] = self._subscriptions
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
@@ -170,6 +173,7 @@ class XdsStream:
                 del first  # it may have megabytes
                 await self._send()
         finally:
+            del self._shared.subscriptions[self._call]
             status, reason = self._end or (Status.OK, "")
             log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
         if status is not Status.OK:
@@ -179,7 +183,7 @@ class XdsStream:
         """Raises `GrpcError` if the token may not act for any proxy. Nothing is read from a denied peer."""
         try:
             async with contextlib.aclosing(
-                self._shared.watch("", self._call.token, "", "", False)
+                self._shared.watch("", self._call.token, "", "", EnvoyTraits())
             ) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
@@ -228,8 +232,11 @@ class XdsStream:
         """Raises `WireError` if the peer exceeds a bound."""
         if request.type_url == LISTENER:
             request = self._listeners.receive(request)
+        known = self._subscriptions.problems() if request.error is not None else ()
         if (refusal := self._subscriptions.handle(request)) is not None:
             self._log_nack(refusal)
+            for problem in set(self._subscriptions.problems()).difference(known):
+                log.error("proxy %s: %s", self._proxy_id, problem)
         if not self._subscriptions.is_idle:
             self._wake.set()
         self._account(self._subscriptions.size + self._listeners.size)
@@ -256,7 +263,7 @@ class XdsStream:
         """Keeps the target up to date. An error ends the stream, and Envoy reconnects later."""
         try:
             watching = self._shared.watch(
-                self._proxy_id, self._call.token, naming_domain, proxy.node, proxy.has_tunnels
+                self._proxy_id, self._call.token, naming_domain, proxy.node, proxy.envoy
             )
             async with contextlib.aclosing(watching):
                 async for resources in watching:

@@ -62,7 +62,7 @@ async def test_destinations_come_before_what_leads_there_and_go_after_it(
     targets: asyncio.Queue[ResourceSet] = asyncio.Queue()
 
     async def watch(
-        proxy_id: str, _token: str, _domain: str, _node: str, _has_tunnels: bool
+        proxy_id: str, _token: str, _domain: str, _node: str, _envoy: object
     ) -> AsyncGenerator[ResourceSet, None]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")

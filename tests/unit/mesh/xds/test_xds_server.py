@@ -38,7 +38,7 @@ class Source:
         self.token = ""
 
     async def watch(
-        self, proxy_id: str, token: str, _domain: str, _node: str, _has_tunnels: bool
+        self, proxy_id: str, token: str, _domain: str, _node: str, _envoy: object
     ) -> AsyncGenerator[ResourceSet, None]:
         self.token = token
         if "denied" in {proxy_id, token}:

@@ -21,7 +21,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.catalog.validate import free_form_problem, mode_problems
 from proconsul.domain.codec.json_view import object_view
-from proconsul.domain.fields import Kept, Tag, ToJson
+from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
 from proconsul.util.goquote import go_quote as quote
 
@@ -49,7 +49,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     access_logs: Annotated[
         AccessLogs | UnsetType, Tag.KEEP_EMPTY, Capability.SCHEMA_1_16, ToJson(object_view)
     ] = UNSET
-    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
+    envoy_extensions: Later[list[EnvoyExtension]] = UNSET
 
     @override
     def normalize(self) -> Self:
@@ -66,6 +66,10 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield odd.reason
         if self.access_logs:
             yield from self.access_logs.problems()
+        if self.envoy_extensions:
+            from proconsul.domain.mesh.extensions.kinds import extension_problems
+
+            yield from extension_problems(self.envoy_extensions)
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

@@ -20,7 +20,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.catalog.validate import mode_problems
 from proconsul.domain.codec.json_view import object_view
-from proconsul.domain.fields import Kept, Tag, ToJson
+from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry, unset_if_empty
 from proconsul.domain.mesh.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
@@ -71,7 +71,7 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     max_request_headers_kb: Annotated[_LaterNumber, Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )
-    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
+    envoy_extensions: Later[list[EnvoyExtension]] = UNSET
 
     def proxy_config(self) -> dict[str, Any]:
         """Returns the fields that become settings of the same name in the `config` of a proxy."""
@@ -103,6 +103,10 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
                 yield "a Destination must have the name of a service, and not a wildcard"
         if self.upstream_config:
             yield from self.upstream_config.problems()
+        if self.envoy_extensions:
+            from proconsul.domain.mesh.extensions.kinds import extension_problems
+
+            yield from extension_problems(self.envoy_extensions)
 
     @override
     def raw_envoy_settings(self) -> Iterator[RawSetting]:

@@ -1,0 +1,139 @@
+"""The arguments of `builtin/lua` and `builtin/wasm`, which run the operator's code in a proxy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec import field
+from typing_extensions import override
+
+from proconsul.domain.mesh.extensions.arguments import (
+    SECOND_NS,
+    ArgumentBlock,
+    ExtensionCallee,
+    ExtensionRetries,
+    ExtensionService,
+    ExtensionTarget,
+    FilterArguments,
+    choice_problems,
+)
+from proconsul.domain.mesh.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
+
+
+class LuaArguments(FilterArguments, frozen=True):
+    """Consul reads `Listener`, and its manual names `ListenerType`, so both work."""
+
+    listener: str = ""
+    script: str = ""
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        listener = self.listener or self.listener_type
+        yield from choice_problems("Listener", listener, INBOUND, OUTBOUND)
+        yield from choice_problems("ListenerType", self.listener_type, "", listener)
+        if not self.script:
+            yield "Script is required"
+
+
+class WasmFile(ArgumentBlock, frozen=True):
+    """A module on the proxy's machine."""
+
+    filename: str = ""
+
+
+class WasmUri(ArgumentBlock, frozen=True):
+    """The URL of a module, and the service that has it."""
+
+    service: ExtensionService = ExtensionService()
+    uri: str = field(default="", name="URI")
+    timeout_ns: int = SECOND_NS
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if not (self.service.name and self.uri):
+            yield "both Service.Name and URI are required"
+        yield from ExtensionTarget(self.service, timeout_ns=self.timeout_ns).problems()
+
+
+class WasmDownload(ArgumentBlock, frozen=True):
+    """A module that Envoy downloads."""
+
+    http_uri: WasmUri = field(default=WasmUri(), name="HttpURI")
+    sha256: str = field(default="", name="SHA256")
+    retry_policy: ExtensionRetries | None = None
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if not re.fullmatch("[0-9a-fA-F]{64}", self.sha256):
+            yield "SHA256 must be the module's checksum in 64 hexadecimal digits"
+
+
+class WasmCode(ArgumentBlock, frozen=True):
+    """The source of a module."""
+
+    local: WasmFile = WasmFile()
+    remote: WasmDownload | None = None
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if bool(self.local.filename) == bool(self.remote):
+            yield "exactly one of Local.Filename and Remote must be set"
+
+
+class WasmEnvironment(ArgumentBlock, frozen=True):
+    """The environment variables that a module sees."""
+
+    host_env_keys: list[str] = []
+    key_values: dict[str, str] = {}
+
+
+class WasmMachine(ArgumentBlock, frozen=True):
+    """The block `VmConfig`."""
+
+    vm_id: str = ""
+    runtime: str = ""
+    code: WasmCode = WasmCode()
+    configuration: str = ""
+    environment_variables: WasmEnvironment | None = None
+
+    @override
+    def problems(self) -> Iterator[str]:
+        return choice_problems("Runtime", self.runtime, "", "v8", "wamr", "wavm", "wasmtime")
+
+
+class WasmRestrictions(ArgumentBlock, frozen=True):
+    """The functions of the ABI that a module may use. Only the keys count."""
+
+    allowed_capabilities: dict[str, Any] = {}
+
+
+class WasmPlugin(ArgumentBlock, frozen=True):
+    """The block `PluginConfig`."""
+
+    name: str = ""
+    root_id: str = ""
+    vm_config: WasmMachine = WasmMachine()
+    configuration: str = ""
+    capability_restriction_configuration: WasmRestrictions = WasmRestrictions()
+
+
+class WasmArguments(FilterArguments, frozen=True):
+    """`protocol` selects an HTTP filter or a network filter."""
+
+    protocol: str = ""
+    plugin_config: WasmPlugin = WasmPlugin()
+
+    @property
+    @override
+    def callee(self) -> ExtensionCallee | None:
+        remote = self.plugin_config.vm_config.code.remote
+        return ExtensionCallee(ExtensionTarget(remote.http_uri.service), HTTP) if remote else None
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        yield from choice_problems("ListenerType", self.listener_type, INBOUND, OUTBOUND)
+        yield from choice_problems("Protocol", self.protocol, HTTP, TCP)

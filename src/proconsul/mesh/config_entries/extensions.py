@@ -1,0 +1,90 @@
+"""The checks of a write that concern Envoy extensions, and need the state or Envoy's types (ADR 74)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import EnvoyExtension
+from proconsul.domain.errors import MeshWriteDeniedError
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.extensions.scope import HTTP, TCP, inbound_guards
+from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import refuse
+from proconsul.state.store import Store
+
+
+def authorize_extensions(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) -> None:
+    """Raises `PermissionDeniedError` if a caller without `mesh:write` changes or bypasses extensions.
+
+    To check a deletion, pass an empty entry.
+    """
+    if not isinstance(entry, c.ServiceConfigEntry) or authorizer.mesh_write():
+        return
+    stored = store.config_entries.find(entry.KIND, entry.name) or c.ServiceConfigEntry()
+    guards = inbound_guards([*_extensions_of(_proxy_defaults(store)), *_extensions_of(stored)])
+    before = _protocol(store, stored)
+    if _extensions_of(entry) != _extensions_of(stored):
+        action = "to change or remove EnvoyExtensions"
+    elif before != _protocol(store, entry) and any(guard.protocol == before for guard in guards):
+        action = "to change the Protocol of a service whose calls an Envoy extension checks"
+    elif guards and entry.expose != stored.expose:
+        action = "to change Expose of a service whose calls an Envoy extension checks"
+    else:
+        return
+    raise MeshWriteDeniedError(f'{action}. Use a token with mesh = "write", or keep the setting')
+
+
+async def check_extensions(context: ServerContext, entry: c.ConfigEntry) -> None:
+    """Raises `InvalidEntryError` or `RequestError` if the extensions of a valid entry could not work."""
+    if not (extensions := _extensions_of(entry)):
+        return
+    guards = inbound_guards(extensions)
+    is_of_service = isinstance(entry, c.ServiceConfigEntry)
+    for guard in guards if is_of_service else ():
+        if guard.skips_other_protocol and guard.protocol != _protocol(context.store, entry):
+            raise InvalidEntryError(
+                f"a required extension filters {guard.protocol} calls, so set Protocol to that"
+            )
+    if extensions == _extensions_of(context.store.config_entries.find(entry.KIND, entry.name)):
+        return
+    replicas = context.replicas
+    refuse(replicas.refusal_among_ours(Capability.ENVOY_EXTENSIONS, "cannot apply EnvoyExtensions"))
+    if guards:
+        refuse(replicas.refusal_in_federation(Capability.SCHEMA_1_16, "would drop the authorizer"))
+    await compute(_check_with_envoy_types, extensions, entry.name if is_of_service else None)
+
+
+def _check_with_envoy_types(extensions: Sequence[EnvoyExtension], service: str | None) -> None:
+    from proconsul.domain.mesh.extensions.kinds import describe_invalid, parse_arguments
+    from proconsul.mesh.envoy.extensions.apply import check_arguments
+
+    for index, extension in enumerate(extensions):
+        try:
+            arguments = parse_arguments(extension)
+            check_arguments(arguments)
+            if arguments.callee and arguments.callee.target.service.name == service:
+                raise ValueError("a service cannot be its own target, so name another or a URI")
+        except ValueError as error:
+            raise InvalidEntryError(describe_invalid(index, extension, error)) from None
+
+
+def _extensions_of(entry: c.ConfigEntry | None) -> list[EnvoyExtension]:
+    if isinstance(entry, c.ServiceConfigEntry | c.ProxyConfigEntry):
+        return entry.envoy_extensions or []
+    return []
+
+
+def _proxy_defaults(store: Store) -> c.ProxyConfigEntry | None:
+    entry = store.config_entries.find(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
+    return entry if isinstance(entry, c.ProxyConfigEntry) else None
+
+
+def _protocol(store: Store, entry: c.ConfigEntry) -> str:
+    own = entry if isinstance(entry, c.ServiceConfigEntry) and entry.protocol else None
+    return HTTP if protocol_of(own, _proxy_defaults(store)) in HTTP_PROTOCOLS else TCP

@@ -1,0 +1,1 @@
+"""Applies Envoy extensions to the finished resources of a proxy. Import it only if there is one (ADR 74)."""

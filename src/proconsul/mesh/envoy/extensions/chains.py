@@ -1,0 +1,171 @@
+"""Adds the filter of one extension to the filter chains of a listener."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+
+from envoy.config.accesslog.v3.accesslog_pb2 import AccessLog
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.http.header_to_metadata.v3 import header_to_metadata_pb2
+from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+    HttpFilter,
+)
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
+from google.protobuf.message import Message
+
+from proconsul.domain.mesh.extensions.scope import EXT_AUTHZ, HTTP, TCP
+from proconsul.mesh.envoy import forwarding
+from proconsul.mesh.envoy.extensions.filters import CALLER_METADATA, ChainAddition, addition_of
+from proconsul.mesh.envoy.extensions.plan import PlannedExtension
+from proconsul.mesh.envoy.leases import (
+    Leases,
+    checked_by,
+    has_leases,
+    holding,
+    pop_leases,
+    set_leases,
+)
+from proconsul.mesh.envoy.listeners import connect_after_data, network_filter
+from proconsul.mesh.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    ResourceTooLargeError,
+    edit_configs,
+    pack,
+)
+
+
+def extend_chains(
+    listener: Listener, extension: PlannedExtension, protocols: frozenset[str]
+) -> set[str]:
+    """Changes the listener, and returns the reasons why chains lack the extension.
+
+    Such chains refuse all connections if the extension is mandatory. `protocols` has `HTTP` or `TCP` as
+    entries and registration declare them for a sidecar's service, and is empty for other listeners.
+    """
+    scope = extension.scope
+    needs_protocol = scope.is_guard and scope.protocol in protocols
+    chains = [
+        chain
+        for chain in _passing_chains(listener)
+        if needs_protocol or not scope.skips_other_protocol or _protocol(chain) == scope.protocol
+    ]
+    problems = set()
+    for chain in chains:
+        try:
+            if needs_protocol and _protocol(chain) != scope.protocol:
+                raise ValueError(
+                    f"it checks {scope.protocol} calls, so remove permissive mode, or the "
+                    "different protocol in the proxy's registration"
+                )
+            _extend(chain, extension, RESOURCE_BYTES_MAX // len(chains))
+        except ValueError as error:
+            problems.add(str(error))
+            if scope.is_mandatory:
+                _refuse(chain)
+    if chains and (scope.is_guard or (problems and scope.is_mandatory)):
+        leases = checked_by(extension.digest, *sorted(protocols))
+        default = listener.default_filter_chain
+        for chain in (*listener.filter_chains, *([default] if has_leases(default) else ())):
+            _add_leases(chain, leases)
+    return problems
+
+
+def close_listener(listener: Listener) -> None:
+    """Makes a listener refuse all connections. It renews no lease, so the open ones end, too."""
+    for name in ("filter_chains", "default_filter_chain", "filter_chain_matcher"):
+        listener.ClearField(name)
+    closed = listener.filter_chains.add(name="closed")
+    _refuse(closed)
+    set_leases(closed, checked_by(closed.name))
+
+
+def _passing_chains(listener: Listener) -> Iterator[FilterChain]:
+    for chain in (*listener.filter_chains, listener.default_filter_chain):
+        if chain.filters and not _has_filter(chain, direct_response_pb2.Config):
+            yield chain
+
+
+def _has_filter(chain: FilterChain, type_: type[Message]) -> bool:
+    return any(row.typed_config.TypeName() == type_.DESCRIPTOR.full_name for row in chain.filters)
+
+
+def _protocol(chain: FilterChain) -> str:
+    return HTTP if _has_filter(chain, HttpConnectionManager) else TCP
+
+
+def _refuse(chain: FilterChain) -> None:
+    del chain.filters[:]
+    chain.filters.append(network_filter("direct_response", direct_response_pb2.Config()))
+
+
+def _add_leases(chain: FilterChain, leases: Leases) -> None:
+    set_leases(chain, pop_leases(chain) | leases)
+
+
+def _extend(chain: FilterChain, extension: PlannedExtension, bytes_max: int) -> None:
+    """Raises ValueError before it changes anything."""
+    if extension.arguments is None:
+        raise ValueError(extension.problem)
+    added = addition_of(
+        extension.arguments, extension.cluster, is_mandatory=extension.scope.is_mandatory
+    )
+    settings = added.log or (added.http if _protocol(chain) == HTTP else added.tcp)
+    if settings is None:
+        raise ValueError("an HttpService cannot check TCP: use a GrpcService, or the protocol http")
+    if settings.ByteSize() > bytes_max:
+        raise ResourceTooLargeError
+    if added.log:
+        _add_log(
+            chain, AccessLog(name=f"envoy.access_loggers.{added.name}", typed_config=pack(settings))
+        )
+    elif _protocol(chain) == HTTP:
+        _add_http_filter(chain, added, settings)
+        if (
+            extension.name == EXT_AUTHZ
+        ):  # A retired chain would lose the cluster, and deny for ever.
+            _add_leases(chain, holding(extension.cluster))
+    else:
+        index = added.place.index_in([row.name for row in chain.filters])
+        chain.filters.insert(index, network_filter(added.name, settings))
+        if (
+            extension.name == EXT_AUTHZ
+        ):  # Envoy asks at the first byte, and a service may speak first.
+            connect_after_data(chain.filters)
+
+
+def _add_log(chain: FilterChain, log: AccessLog) -> None:
+    for manager in edit_configs(chain.filters, HttpConnectionManager):
+        manager.access_log.append(log)
+    for proxy in edit_configs(chain.filters, TcpProxy):
+        proxy.access_log.append(log)
+
+
+def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message) -> None:
+    caller = _caller_metadata()
+    for manager in edit_configs(chain.filters, HttpConnectionManager):
+        filters = manager.http_filters
+        names_caller = manager.forward_client_cert_details == manager.SANITIZE_SET
+        if names_caller and caller not in filters[:1]:
+            filters.insert(0, caller)
+        index = max(added.place.index_in([row.name for row in filters]), int(names_caller))
+        name = f"envoy.filters.http.{added.name}"
+        filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
+
+
+@cache
+def _caller_metadata() -> HttpFilter:
+    """Returns the filter that splits the caller's SPIFFE ID. Without one, it sets no metadata."""
+    part = f"({forwarding.SEGMENT})"
+    header = forwarding.header_pattern(f"spiffe://{part}/ns/{part}/dc/{part}/svc/{part}")
+    config = header_to_metadata_pb2.Config()
+    for group, key in enumerate(("trust-domain", "namespace", "datacenter", "service"), 1):
+        pair = config.request_rules.add(header=forwarding.CLIENT_CERT).on_header_present
+        pair.metadata_namespace = CALLER_METADATA
+        pair.key = key
+        pair.regex_value_rewrite.pattern.regex = f"^(?:{header}|.*)$"
+        pair.regex_value_rewrite.substitution = f"\\{group}"
+    return HttpFilter(name="envoy.filters.http.header_to_metadata", typed_config=pack(config))
