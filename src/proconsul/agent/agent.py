@@ -197,6 +197,8 @@ class Agent:
             leaves=leaves,
             scope=self.scope,
         )
+        self.proxy_problems: Callable[[], dict[str, list[str]]] = dict
+        """Returns what the connected Envoys of this node lack, by proxy ID. The xDS server sets it."""
         self.traffic = TrafficReporter(
             identity=identity,
             call=core.call,

@@ -80,16 +80,28 @@ def start_xds(
     xds = XdsServer(settings, watch)
     xds.shared.metrics = agent.metrics
     xds.shared.on_decision = partial(_note_decision, agent, local, audit)
+    agent.proxy_problems = partial(_local_problems, agent, xds)
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds
 
 
+def _is_local(agent: Agent, call: GrpcCall) -> bool:
+    return go_lower(call.node) in ("", go_lower(agent.settings.identity.node_name))
+
+
+def _local_problems(agent: Agent, xds: XdsServer) -> dict[str, list[str]]:
+    return {
+        call.subject: problems
+        for call, subscriptions in xds.shared.subscriptions.items()
+        if _is_local(agent, call) and (problems := subscriptions.problems())
+    }
+
+
 def _note_decision(
     agent: Agent, local: ProxySource, audit: RpcAudit | None, call: GrpcCall, denial: str
 ) -> None:
-    is_local = go_lower(call.node) in ("", go_lower(agent.settings.identity.node_name))
-    if not denial and is_local and agent.local.service(call.subject):
+    if not denial and _is_local(agent, call) and agent.local.service(call.subject):
         _offer_statistics(agent, local, call)
         if ports := agent.registrations.admin_ports:
             ports.note_envoy(call.metadata)

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from proconsul.acl.auth.validators import build_validator
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
-from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
+from proconsul.domain.catalog.types import MESH_GATEWAY, EnvoyExtension, HealthCheck, NodeService
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverConfigEntry
@@ -63,6 +63,31 @@ def entries_where(kind: str, is_affected: Callable[[Any], object] = bool) -> Det
         for key, entry in findings.store.tables.config_entries.items()
         if key[0] == kind and is_affected(entry)
     )
+
+
+def extensions_where(is_affected: Callable[[EnvoyExtension], object]) -> Detector:
+    def has_one(entry: Any) -> bool:
+        return any(map(is_affected, entry.envoy_extensions or ()))
+
+    return either(
+        entries_where("proxy-defaults", has_one), entries_where("service-defaults", has_one)
+    )
+
+
+def unusable_extensions(findings: Findings) -> Iterable[str]:
+    """Returns the entries with an extension that a proxy would leave out."""
+
+    def is_unusable(extension: EnvoyExtension) -> bool:
+        from proconsul.domain.mesh.extensions.kinds import parse_arguments
+        from proconsul.mesh.envoy.extensions.apply import check_arguments
+
+        try:
+            check_arguments(parse_arguments(extension))
+        except ValueError:
+            return True
+        return False
+
+    return extensions_where(is_unusable)(findings)
 
 
 def peerings(findings: Findings) -> Iterator[str]:

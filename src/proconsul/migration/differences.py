@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from proconsul.domain.acl.raw_envoy import raw_settings_of
+from proconsul.domain.mesh.extensions import scope
 from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.migration import detectors as d
 from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway
@@ -72,6 +73,19 @@ DIFFERENCES = (
                 d.entries_where("service-defaults", lambda entry: any(entry.raw_envoy_settings())),
             )
         ),
+    ),
+    Difference(
+        "An authorizer that cannot be applied denies",
+        d.extensions_where(lambda row: row.required or row.name == scope.EXT_AUTHZ),
+    ),
+    Difference(
+        "The arguments of Envoy extensions are checked strictly",
+        d.unusable_extensions,
+        is_obstacle=True,
+    ),
+    Difference(
+        "Property overrides patch our resources",
+        d.extensions_where(lambda row: row.name == scope.PROPERTY_OVERRIDE),
     ),
     Difference(
         "A write needs permission for every row that it changes",

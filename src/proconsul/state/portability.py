@@ -27,7 +27,12 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.vault_config import parse_vault
-from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import (
+    ENTRY_TYPES,
+    ConfigEntry,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, lacking_fields
 from proconsul.domain.queries.template import compile_template
 from proconsul.domain.queries.types import PreparedQuery
@@ -118,6 +123,13 @@ def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
             yield unsupported.LOGINS, kind
         case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
             yield unsupported.JWT_SETTINGS, problem
+        case ProxyConfigEntry() | ServiceConfigEntry() if row.envoy_extensions:
+            from proconsul.domain.mesh.extensions.kinds import extension_problems
+
+            if any(each.name == unsupported.LAMBDA_EXTENSION for each in row.envoy_extensions):
+                yield unsupported.LAMBDA, "EnvoyExtensions"
+            elif problem := next(extension_problems(row.envoy_extensions), ""):
+                yield unsupported.EXTENSION_SETTINGS, problem
         case PreparedQuery() if row.template.type:
             try:
                 compile_template(row)

@@ -221,6 +221,15 @@ class AgentOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def proxy_problems(self) -> ApiCall[dict[str, list[str]]]:
+        """Returns what is left out of the resources of this node's connected Envoys, and why, as an
+        object by proxy ID.
+
+        Permissions: service:read on all services.
+        """
+        return ApiCall("GET", "/v1/agent/proxy-problems", returns="dict[str, list[str]]")
+
+    @operation
     def service(self, instance: str) -> ApiCall[models.AgentService | None]:
         """Returns one instance of this agent.
 

@@ -11,6 +11,96 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
+class APIGatewayConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    listeners: list[models.APIGatewayListener] = json_field("Listeners")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+    status: models.EntryStatus = json_field("Status")
+
+
+class APIGatewayListener(Model):
+    """An object of `config.put` and other operations."""
+
+    name: str = json_field("Name")
+    hostname: str = json_field("Hostname")
+    port: int = json_field("Port")
+    protocol: str = json_field("Protocol")
+    tls: models.APIGatewayTLSConfiguration = json_field("TLS")
+    override: models.APIGatewayPolicy | None = json_field("Override")
+    default: models.APIGatewayPolicy | None = json_field("Default")
+    max_request_headers_kb: int | None = json_field("MaxRequestHeadersKB")
+
+
+class APIGatewayPolicy(Model):
+    """An object of `config.put` and other operations."""
+
+    jwt: models.IntentionJWTRequirement | None = json_field("JWT")
+
+
+class APIGatewayTLSConfiguration(Model):
+    """An object of `config.put` and other operations."""
+
+    certificates: list[models.ResourceReference] = json_field("Certificates")
+    max_version: str = json_field("MaxVersion")
+    min_version: str = json_field("MinVersion")
+    cipher_suites: list[str] = json_field("CipherSuites")
+
+
+class AcmeCertificateConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    hostnames: list[str] = json_field("Hostnames")
+    directory: str = json_field("Directory")
+    email: str = json_field("Email")
+    agree_to_terms: bool = json_field("AgreeToTerms")
+    ca_bundle: str = json_field("CABundle")
+    issuance: models.AcmeIssuance | None = json_field("Issuance")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
+class AcmeIssuance(Model):
+    """An object of `config.put` and other operations."""
+
+    thumbprint: str = json_field("Thumbprint")
+    hostnames: list[str] = json_field("Hostnames")
+    not_after: str = json_field("NotAfter")
+    renew_at: str = json_field("RenewAt")
+    attempts: int = json_field("Attempts")
+    last_error: str = json_field("LastError")
+    last_error_at: str = json_field("LastErrorAt")
+    next_attempt: str = json_field("NextAttempt")
+    retry_after: str = json_field("RetryAfter")
+
+
+class BoundAPIGatewayConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    listeners: list[models.BoundAPIGatewayListener] = json_field("Listeners")
+    services: dict[str, list[models.ResourceReference]] = json_field("Services")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
+class BoundAPIGatewayListener(Model):
+    """An object of `config.put` and other operations."""
+
+    name: str = json_field("Name")
+    routes: list[models.ResourceReference] = json_field("Routes")
+    certificates: list[models.ResourceReference] = json_field("Certificates")
+
+
 class CookieConfig(Model):
     """An object of `config.put` and other operations."""
 
@@ -30,6 +120,12 @@ class EmptyObject(Model):
     """An object of `config.delete` and other operations."""
 
 
+class EntryStatus(Model):
+    """An object of `config.put` and other operations."""
+
+    conditions: list[models.StatusCondition] = json_field("Conditions")
+
+
 class ExportedService(Model):
     """An object of `config.put` and other operations."""
 
@@ -44,6 +140,18 @@ class ExportedServicesConfigEntry(Model):
     kind: str = json_field("Kind")
     name: str = json_field("Name")
     services: list[models.ExportedService] = json_field("Services")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
+class FileSystemCertificateConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    certificate: str = json_field("Certificate")
+    private_key: str = json_field("PrivateKey")
     meta: dict[str, str] = json_field("Meta")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
@@ -72,12 +180,84 @@ class GatewayTLSSDSConfig(Model):
     cert_resource: str = json_field("CertResource")
 
 
+class HTTPFilters(Model):
+    """An object of `config.put` and other operations."""
+
+    headers: list[models.HTTPHeaderModifiers] = json_field("Headers")
+    url_rewrite: models.URLRewrite | None = json_field("URLRewrite")
+    retry_filter: models.RetryFilter | None = json_field("RetryFilter")
+    timeout_filter: models.TimeoutFilter | None = json_field("TimeoutFilter")
+    jwt: models.IntentionJWTRequirement | None = json_field("JWT")
+
+
 class HTTPHeaderModifiers(Model):
     """An object of `config.put` and other operations."""
 
     add: dict[str, str] = json_field("Add")
     set: dict[str, str] = json_field("Set")
     remove: list[str] = json_field("Remove")
+
+
+class HTTPMatch(Model):
+    """An object of `config.put` and other operations."""
+
+    headers: list[models.HTTPValueMatch] = json_field("Headers")
+    method: str = json_field("Method")
+    path: models.HTTPPathMatch = json_field("Path")
+    query: list[models.HTTPValueMatch] = json_field("Query")
+
+
+class HTTPPathMatch(Model):
+    """An object of `config.put` and other operations."""
+
+    match: str = json_field("Match")
+    value: str = json_field("Value")
+
+
+class HTTPResponseFilters(Model):
+    """An object of `config.put` and other operations."""
+
+    headers: list[models.HTTPHeaderModifiers] = json_field("Headers")
+
+
+class HTTPRouteConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    parents: list[models.ResourceReference] = json_field("Parents")
+    rules: list[models.HTTPRouteRule] = json_field("Rules")
+    hostnames: list[str] = json_field("Hostnames")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+    status: models.EntryStatus = json_field("Status")
+
+
+class HTTPRouteRule(Model):
+    """An object of `config.put` and other operations."""
+
+    filters: models.HTTPFilters = json_field("Filters")
+    response_filters: models.HTTPResponseFilters | None = json_field("ResponseFilters")
+    matches: list[models.HTTPMatch] = json_field("Matches")
+    services: list[models.HTTPService] = json_field("Services")
+
+
+class HTTPService(Model):
+    """An object of `config.put` and other operations."""
+
+    name: str = json_field("Name")
+    weight: int = json_field("Weight")
+    filters: models.HTTPFilters = json_field("Filters")
+    response_filters: models.HTTPResponseFilters | None = json_field("ResponseFilters")
+
+
+class HTTPValueMatch(Model):
+    """An object of `config.put` and other operations."""
+
+    match: str = json_field("Match")
+    name: str = json_field("Name")
+    value: str = json_field("Value")
 
 
 class HashPolicy(Model):
@@ -140,6 +320,18 @@ class IngressServiceConfig(Model):
     max_pending_requests: int = json_field("MaxPendingRequests")
     max_concurrent_requests: int = json_field("MaxConcurrentRequests")
     passive_health_check: models.PassiveHealthCheck | None = json_field("PassiveHealthCheck")
+
+
+class InlineCertificateConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    certificate: str = json_field("Certificate")
+    private_key: str = json_field("PrivateKey")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
 
 
 class JSONWebKeySet(Model):
@@ -349,6 +541,23 @@ class RequestNormalization(Model):
     headers_with_underscores_action: str = json_field("HeadersWithUnderscoresAction")
 
 
+class ResourceReference(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    section_name: str = json_field("SectionName")
+
+
+class RetryFilter(Model):
+    """An object of `config.put` and other operations."""
+
+    num_retries: int = json_field("NumRetries")
+    retry_on: list[str] = json_field("RetryOn")
+    retry_on_status_codes: list[int] = json_field("RetryOnStatusCodes")
+    retry_on_connect_failure: bool = json_field("RetryOnConnectFailure")
+
+
 class RetryPolicyBackOff(Model):
     """An object of `config.put` and other operations."""
 
@@ -361,6 +570,37 @@ class RingHashConfig(Model):
 
     minimum_ring_size: int = json_field("MinimumRingSize")
     maximum_ring_size: int = json_field("MaximumRingSize")
+
+
+class RouteCORS(Model):
+    """An object of `config.put` and other operations."""
+
+    allow_origins: list[str] = json_field("AllowOrigins")
+    allow_methods: list[str] = json_field("AllowMethods")
+    allow_headers: list[str] = json_field("AllowHeaders")
+    expose_headers: list[str] = json_field("ExposeHeaders")
+    allow_credentials: bool = json_field("AllowCredentials")
+    max_age: str = json_field("MaxAge")
+
+
+class RoutePolicyConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    cors: models.RouteCORS | None = json_field("CORS")
+    rate_limit: models.RouteRateLimit | None = json_field("RateLimit")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
+class RouteRateLimit(Model):
+    """An object of `config.put` and other operations."""
+
+    requests: int = json_field("Requests")
+    requests_per_client: int = json_field("RequestsPerClient")
+    interval: str = json_field("Interval")
 
 
 class ServiceConfigEntry(Model):
@@ -586,6 +826,36 @@ class SourceIntention(Model):
     datacenter: str | None = json_field("Datacenter")
 
 
+class StatusCondition(Model):
+    """An object of `config.put` and other operations."""
+
+    type: str = json_field("Type")
+    status: str = json_field("Status")
+    reason: str = json_field("Reason")
+    message: str = json_field("Message")
+    resource: models.ResourceReference | None = json_field("Resource")
+    last_transition_time: str | None = json_field("LastTransitionTime")
+
+
+class TCPRouteConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    parents: list[models.ResourceReference] = json_field("Parents")
+    services: list[models.TCPService] = json_field("Services")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+    status: models.EntryStatus = json_field("Status")
+
+
+class TCPService(Model):
+    """An object of `config.put` and other operations."""
+
+    name: str = json_field("Name")
+
+
 class TerminatingGatewayConfigEntry(Model):
     """An object of `config.put` and other operations."""
 
@@ -595,6 +865,13 @@ class TerminatingGatewayConfigEntry(Model):
     meta: dict[str, str] = json_field("Meta")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+
+
+class TimeoutFilter(Model):
+    """An object of `config.put` and other operations."""
+
+    request_timeout: Any = json_field("RequestTimeout")
+    idle_timeout: Any = json_field("IdleTimeout")
 
 
 class TlsOptions(Model):
@@ -609,6 +886,12 @@ class TransparentProxyMeshConfig(Model):
     """An object of `config.put` and other operations."""
 
     mesh_destinations_only: bool = json_field("MeshDestinationsOnly")
+
+
+class URLRewrite(Model):
+    """An object of `config.put` and other operations."""
+
+    path: str = json_field("Path")
 
 
 class UpstreamConfiguration(Model):

@@ -114,6 +114,8 @@ class ObservedRegistrations:
 
     services: Mapping[str, AgentService]
     checks: Sequence[AgentCheck]
+    proxy_problems: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """What is left out of the resources of each proxy, by its ID."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -116,7 +116,12 @@ class _AgentObserver:
 
     def registrations(self) -> ObservedRegistrations:
         agent = self._reader().agent
-        return ObservedRegistrations(agent.services(), list(agent.checks().values()))
+        problems = _attempt(agent.proxy_problems)  # An older agent lacks the route.
+        return ObservedRegistrations(
+            agent.services(),
+            list(agent.checks().values()),
+            {} if isinstance(problems, Unobserved) else problems,
+        )
 
     def servers(self) -> Overview:
         client = self._machine.agent(AgentTokenKind.REPLICATION, REPORT_S)

@@ -22,6 +22,7 @@ from proconsul.domain.catalog.definitions import (
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
@@ -51,6 +52,15 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
     found, is_filtered = await api.agent.access.services(api.token(req))
     found = await _filtered(req, dict(found), NodeService)
     return api.json(req, Rows(found, partial(_service_view, api)), filtered_head(is_filtered))
+
+
+async def proxy_problems(api: HttpApi, req: ApiRequest) -> Response:
+    """Returns what is left out of the configuration of each connected Envoy."""
+    authorizer = await api.agent.access.authorizer(api.token(req))
+    # A problem can name any upstream or caller.
+    if not authorizer.reads_all("service"):
+        raise PermissionDeniedError
+    return api.json(req, api.agent.proxy_problems())
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:

@@ -58,7 +58,7 @@ class Proxy:
         certificates = self._certificates
         follow(calls.agent.ca_roots(), certificates.take_roots)
         follow(calls.agent.leaf_certificate(config.service), certificates.take_leaf)
-        if config.public is not None:
+        if config.public is not None or config.proxy_id:  # A registration may gain the listener.
             matches = calls.intention.match(by="destination", name=[config.service])
             follow(matches, self._inbound.take_intentions)
             await self._inbound.ready.wait()

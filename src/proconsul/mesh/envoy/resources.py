@@ -56,7 +56,9 @@ class XdsResource:
     version: str
     body: bytes
     fallback: XdsResource | None = None
-    """A listener or filter without its optional parts. It is sent instead if Envoy refuses this one."""
+    """The resource without its optional parts, or closed. It is sent instead if Envoy refuses this one."""
+    problems: tuple[str, ...] = ()
+    """What this variant leaves out, and why."""
 
     @classmethod
     def of(cls, name: str, message: Message) -> XdsResource:

@@ -28,7 +28,6 @@ from proconsul.mesh.envoy.resources import (
     DESTINATIONS,
     ENDPOINT,
     ENTRANCES,
-    FILTER,
     LISTENER,
     ROOTS,
     SENDING_ORDER,
@@ -90,7 +89,7 @@ class Subscriptions:
         self._target: ResourceSet | None = None
         self._unsent: set[str] = set()
         """The types that may have something left to send. A change mostly concerns one type."""
-        self._refused_versions: dict[str, set[str]] = {LISTENER: set(), FILTER: set()}
+        self._refused_versions: dict[str, set[str]] = {}
         """By type, the versions of the resources that are replaced by their fallbacks."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
@@ -128,6 +127,13 @@ class Subscriptions:
                 chosen[name] = resource.fallback
         self._refused_versions[url] = refused
         return chosen
+
+    def problems(self) -> list[str]:
+        """Returns what the target leaves out, and the fallbacks that have replaced refused resources."""
+        found = set(self._target.problems if self._target else ())
+        for url in self._refused_versions:
+            found.update(*(resource.problems for resource in self._types[url].target.values()))
+        return sorted(found)
 
     @property
     def is_idle(self) -> bool:
@@ -189,12 +195,10 @@ class Subscriptions:
             state.halves.append(request.repeated)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
-        if (
-            request.type_url in self._refused_versions
-            and len(names) == 1
-            and self._target is not None
-        ):
-            self._refused_versions[request.type_url].add(state.sent.get(names[0], ""))
+        alone = state.target.get(names[0]) if len(names) == 1 else None
+        if alone and alone.fallback and self._target is not None:
+            refused = self._refused_versions.setdefault(request.type_url, set())
+            refused.add(state.sent.get(names[0], ""))
             self.update(self._target)
         return XdsNack(request.type_url, request.error, names + removed)
 

@@ -138,6 +138,13 @@ PROXY_FAILS = Cause(
     "A sidecar or the gateway fails its check, or the gateway is not registered.",
     _RESTART,
 )
+PROXY_INCOMPLETE = Cause(
+    "local-proxy-incomplete",
+    Component.PROXY,
+    Severity.CRITICAL,
+    "A part of a proxy's configuration, such as an Envoy extension, is left out.",
+    investigate("correct the config entry or the registration; the agent's log has all reasons"),
+)
 SERVICE_MISSING = Cause(
     "added-service-missing",
     Component.SERVICES,

@@ -93,7 +93,7 @@ class GrpcTarget(ArgumentBlock, frozen=True):
 
     target: ExtensionTarget = ExtensionTarget()
     authority: str = ""
-    initial_metadata: list[ExtensionHeader] = []
+    initial_metadata: list[ExtensionHeader] = field(default_factory=list)
 
 
 class ExtensionBackoff(ArgumentBlock, frozen=True):

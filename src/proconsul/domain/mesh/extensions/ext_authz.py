@@ -48,18 +48,18 @@ class HeaderNamePattern(ArgumentBlock, frozen=True):
 class AuthzRequest(ArgumentBlock, frozen=True):
     """The headers that an HTTP authorizer gets."""
 
-    allowed_headers: list[HeaderNamePattern] = []
-    headers_to_add: list[ExtensionHeader] = []
+    allowed_headers: list[HeaderNamePattern] = field(default_factory=list)
+    headers_to_add: list[ExtensionHeader] = field(default_factory=list)
 
 
 class AuthzResponse(ArgumentBlock, frozen=True):
     """Where the headers of an HTTP authorizer's response go. The fields have Envoy's names."""
 
-    allowed_upstream_headers: list[HeaderNamePattern] = []
-    allowed_upstream_headers_to_append: list[HeaderNamePattern] = []
-    allowed_client_headers: list[HeaderNamePattern] = []
-    allowed_client_headers_on_success: list[HeaderNamePattern] = []
-    dynamic_metadata_from_headers: list[HeaderNamePattern] = []
+    allowed_upstream_headers: list[HeaderNamePattern] = field(default_factory=list)
+    allowed_upstream_headers_to_append: list[HeaderNamePattern] = field(default_factory=list)
+    allowed_client_headers: list[HeaderNamePattern] = field(default_factory=list)
+    allowed_client_headers_on_success: list[HeaderNamePattern] = field(default_factory=list)
+    dynamic_metadata_from_headers: list[HeaderNamePattern] = field(default_factory=list)
 
 
 class AuthzHttpService(ArgumentBlock, frozen=True):
@@ -97,7 +97,7 @@ class AuthzConfig(ArgumentBlock, frozen=True):
     grpc_service: GrpcTarget | None = field(default=None, name="GrpcService")
     http_service: AuthzHttpService | None = field(default=None, name="HttpService")
     include_peer_certificate: bool = False
-    metadata_context_namespaces: list[str] = []
+    metadata_context_namespaces: list[str] = field(default_factory=list)
     status_on_error: int = 403
     stat_prefix: str = ""
     with_request_body: AuthzBody = AuthzBody()

@@ -43,15 +43,15 @@ def parse_arguments(extension: EnvoyExtension) -> ExtensionArguments:
         raise ValueError(unsupported.LAMBDA)
     if extension.name not in _TYPES:
         raise ValueError(f"Name must be one of {', '.join(_TYPES)}")
-    if odd := free_form_problem(given, "Arguments", nulls=True):
+    if odd := free_form_problem(given, "Arguments"):
         raise ValueError(odd.reason)
-    if len({key.lower().replace("_", "") for key in given}) < len(given):
+    if len({str(key).lower().replace("_", "") for key in given}) < len(given):
         raise ValueError("an argument is given in two spellings, so remove one")
     for constraints in (extension.consul_version, extension.envoy_version):
         satisfies((), constraints)
     try:
         arguments, unknown = weak_decode(given, _TYPES[extension.name])
-    except (WeakDecodeError, OverflowError) as error:
+    except (WeakDecodeError, OverflowError, TypeError) as error:
         raise ValueError(" ".join(str(error).split())) from None
     if unknown:
         reason = unsupported.explain_path(unknown[0]) or "correct or remove it"

@@ -26,11 +26,11 @@ class OtelConfig(ArgumentBlock, frozen=True):
     grpc_service: GrpcTarget = field(default=GrpcTarget(), name="GrpcService")
     buffer_flush_interval_ns: int = SECOND_NS
     buffer_size_bytes: int = 16384
-    filter_state_objects_to_log: list[str] = []
+    filter_state_objects_to_log: list[str] = field(default_factory=list)
     retry_policy: ExtensionRetries | None = None
     body: Any = None
-    attributes: dict[str, Any] = {}
-    resource_attributes: dict[str, Any] = {}
+    attributes: dict[str, Any] = field(default_factory=dict)
+    resource_attributes: dict[str, Any] = field(default_factory=dict)
 
     @override
     def problems(self) -> Iterator[str]:

@@ -86,8 +86,8 @@ class WasmCode(ArgumentBlock, frozen=True):
 class WasmEnvironment(ArgumentBlock, frozen=True):
     """The environment variables that a module sees."""
 
-    host_env_keys: list[str] = []
-    key_values: dict[str, str] = {}
+    host_env_keys: list[str] = field(default_factory=list)
+    key_values: dict[str, str] = field(default_factory=dict)
 
 
 class WasmMachine(ArgumentBlock, frozen=True):
@@ -107,7 +107,7 @@ class WasmMachine(ArgumentBlock, frozen=True):
 class WasmRestrictions(ArgumentBlock, frozen=True):
     """The functions of the ABI that a module may use. Only the keys count."""
 
-    allowed_capabilities: dict[str, Any] = {}
+    allowed_capabilities: dict[str, Any] = field(default_factory=dict)
 
 
 class WasmPlugin(ArgumentBlock, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec import field
 from typing_extensions import override
 
 from proconsul.domain.catalog.types import CONNECT_PROXY
@@ -22,7 +23,7 @@ class PatchFilter(ArgumentBlock, frozen=True):
 
     resource_type: str = ""
     traffic_direction: str = ""
-    services: list[ExtensionService] = []
+    services: list[ExtensionService] = field(default_factory=list)
 
     @override
     def problems(self) -> Iterator[str]:
@@ -53,7 +54,7 @@ class PropertyPatch(ArgumentBlock, frozen=True):
 class OverrideArguments(ExtensionArguments, frozen=True):
     """With `debug`, the error for a wrong path lists all fields, and not only similar ones."""
 
-    patches: list[PropertyPatch] = []
+    patches: list[PropertyPatch] = field(default_factory=list)
     debug: bool = False
 
     @override

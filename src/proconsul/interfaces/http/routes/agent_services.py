@@ -38,6 +38,18 @@ OPERATIONS = (
         returns=dict[str, AgentService],
     ),
     ApiOperation(
+        id="agent.proxy_problems",
+        route="GET /v1/agent/proxy-problems",
+        handler=agent_services.proxy_problems,
+        cost=Cost.ROWS,
+        description=(
+            "Returns what is left out of the resources of this node's connected Envoys, and why, "
+            "as an object by proxy ID."
+        ),
+        needs=["service:read on all services"],
+        returns=dict[str, list[str]],
+    ),
+    ApiOperation(
         id="agent.service",
         route="GET /v1/agent/service/:instance",
         handler=agent_services.service,

@@ -1,0 +1,202 @@
+"""All five extensions in real sidecars at a real agent. `web` calls `db`."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.dev.ports import free_port
+from tests.interop.extension_support import Callees, teapot_module
+from tests.interop.test_envoy_sidecars import Mesh, status, status_on, wait
+from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
+
+pytestmark = pytest.mark.peer
+BROKEN = "this is not Lua"
+
+
+class ExtendedMesh(Mesh):
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        super().__init__(stack, folder)
+        self.callees = Callees(stack)
+        self.grpc = {"URI": f"127.0.0.1:{self.callees.grpc_port}", "Timeout": "20s"}
+        self.start("db")
+        self.port = self.caller("web", "db", Config={"protocol": "tcp"})
+
+    def extend(self, *extensions: Extension, **fields: Any) -> None:
+        self.api("PUT", "/v1/config", defaults("db", *extensions, **fields))
+
+    def responds(self, code: int, path: str = "/") -> None:
+        wait(lambda: status(self.port, path) == code)
+
+    def reports(self, text: str) -> None:
+        wait(lambda: text in str(self.api("GET", "/v1/agent/proxy-problems")))
+
+    def serve(self, name: str, port: int) -> None:
+        self.application_port = port
+        self.start(name)
+
+
+def responding(code: int, **arguments: Any) -> Extension:
+    return lua(f'call:respond({{[":status"] = "{code}"}}, "")', **arguments)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedMesh]:
+    with ExitStack() as stack:
+        yield ExtendedMesh(stack, tmp_path_factory.mktemp("extensions"))
+
+
+@pytest.fixture
+def mesh(shared: ExtendedMesh) -> ExtendedMesh:
+    """The status 202 shows that Envoy has nothing of an earlier test."""
+    shared.callees.denies_all = False
+    shared.extend(responding(202))
+    shared.responds(202)
+    shared.extend()
+    shared.responds(200)
+    return shared
+
+
+def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) -> None:
+    connection = mesh.established(mesh.port)
+    name = 'call:streamInfo():dynamicMetadata():get("consul")["service"]'
+    mesh.extend(lua(f'call:respond({{[":status"] = {name} == "web" and "201" or "500"}}, "")'))
+    mesh.responds(201)
+    forged = {"x-forwarded-client-cert": "By=a;Hash=0;URI=spiffe://a/ns/default/dc/dc1/svc/admin"}
+    assert status(mesh.port, "/", **forged) == 201
+    assert status_on(connection) == 200
+
+
+def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:
+    old = responding(500, required=True) | {"EnvoyVersion": "< 1.30"}
+    mesh.extend(old, responding(201, required=True) | {"EnvoyVersion": "~> 1.30"})
+    mesh.responds(201)
+    mesh.extend(old)
+    mesh.responds(0)
+    mesh.reports("its constraints exclude")
+
+
+def test_a_wasm_module_runs_and_only_a_required_one_denies_without_its_file(
+    mesh: ExtendedMesh, tmp_path: Path
+) -> None:
+    (tmp_path / "teapot.wasm").write_bytes(teapot_module())
+    teapot = {"Local": {"Filename": str(tmp_path / "teapot.wasm")}}
+    missing = {"Local": {"Filename": str(tmp_path / "missing.wasm")}}
+    mesh.extend(wasm(teapot))
+    mesh.responds(418)
+    mesh.extend(wasm(missing, required=True))
+    mesh.responds(0)
+    mesh.extend(wasm(missing))
+    mesh.responds(200)
+    mesh.extend(wasm(teapot, "tcp", required=True), Protocol="tcp")
+    mesh.responds(0)
+    assert mesh.api("GET", "/v1/agent/proxy-problems") == {}
+
+
+def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedMesh) -> None:
+    mesh.extend(authz("Http", {"URI": f"localhost:{mesh.callees.http_port}"}))
+    mesh.responds(401, "/secret")
+    mesh.responds(200)
+    mesh.extend(authz("Http", {"URI": f"127.0.0.1:{free_port()}"}))
+    mesh.responds(403)
+    mesh.extend(authz("Grpc", mesh.grpc))
+    mesh.responds(402, "/secret")
+    assert status(mesh.port) == 200
+    assert mesh.callees.checks[-1].metadata_context.filter_metadata["consul"]["service"] == "web"
+    mesh.extend(authz("Grpc", {"Service": {"Name": "nobody"}}))
+    mesh.responds(403)
+
+
+def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedMesh) -> None:
+    mesh.extend(lua(BROKEN), authz("Grpc", mesh.grpc))
+    mesh.responds(402, "/secret")
+    mesh.reports("builtin/lua is left out of public_listener")
+    mesh.extend(lua(BROKEN, required=True), authz("Grpc", mesh.grpc))
+    mesh.responds(0)
+    mesh.reports("denies the calls")
+
+
+def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: ExtendedMesh) -> None:
+    mesh.extend(authz("Http"), Protocol="tcp")
+    mesh.responds(0)
+    mesh.reports("cannot check TCP")
+    mesh.extend(Protocol="tcp")
+    unchecked = mesh.established(mesh.port)
+    mesh.extend(authz("Grpc", mesh.grpc), Protocol="tcp")
+    wait(lambda: status_on(unchecked) == 0)
+    checked = mesh.established(mesh.port)
+    mesh.callees.denies_all = True
+    assert status(mesh.port) == 0
+    mesh.extend(Protocol="tcp")
+    mesh.responds(200)
+    assert status_on(checked) == 200
+
+
+def test_a_patch_takes_effect_and_a_refused_one_does_not_freeze_intentions(
+    mesh: ExtendedMesh,
+) -> None:
+    mesh.extend(override("inbound cluster-load-assignment", "/endpoints"))
+    mesh.responds(503)
+    refused = override("inbound route", "/request_headers_to_remove", [":path"])
+    mesh.extend(refused | {"Required": True})
+    mesh.responds(403)
+    mesh.extend(refused)
+    mesh.responds(200)
+    intention = mesh.intend("web", "db", "deny")
+    mesh.responds(403)
+    mesh.api("DELETE", f"/v1/connect/intentions/{intention}")
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> None:
+    config = {
+        "Attributes": {"number": 7},
+        "BufferFlushInterval": "50ms",
+        "RetryPolicy": {"NumRetries": 2},
+    }
+    body = f"{protocol} %UPSTREAM_CLUSTER% %PROTOCOL%"
+    mesh.extend(otel(mesh.grpc["URI"], Body=body, **config), Protocol=protocol)
+    record = {"http": "http local_app HTTP/1.1", "tcp": "tcp local_app -"}[protocol]
+    wait(lambda: status(mesh.port) == 200 and record in str(mesh.callees.exports))
+    assert 'string_value: "7"' in str(mesh.callees.exports)
+
+
+@pytest.mark.extended
+def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedMesh) -> None:
+    mesh.serve("opa", mesh.callees.grpc_port)
+    mesh.serve("files", mesh.callees.http_port)
+    mesh.extend(authz("Grpc", {"Service": {"Name": "opa"}, "Timeout": "20s"}))
+    mesh.responds(402, "/secret")
+    mesh.extend(authz("Http", {"Service": {"Name": "files"}, "Timeout": "20s"}))
+    mesh.responds(401, "/secret")
+    uri = {"Service": {"Name": "files"}, "URI": "https://files/teapot.wasm", "Timeout": "20s"}
+    mesh.extend(wasm({"Remote": {"HttpURI": uri, "SHA256": "0" * 64}}, required=True))
+    mesh.responds(503)
+    checksum = hashlib.sha256(teapot_module()).hexdigest()
+    mesh.extend(wasm({"Remote": {"HttpURI": uri, "SHA256": checksum}}))
+    mesh.responds(418)
+
+
+@pytest.mark.extended
+def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedMesh) -> None:
+    mesh.api("PUT", "/v1/config", defaults("mail", authz("Grpc", mesh.grpc), Protocol="tcp"))
+    mesh.callees.denies_all = True
+    mesh.callees.checks.clear()
+    with socket.create_server(("127.0.0.1", 0)) as application:
+        mesh.serve("mail", application.getsockname()[1])
+        port = mesh.caller("sender", "mail")
+        wait(lambda: status(port) == 0 and bool(mesh.callees.checks))
+        application.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            application.accept()
+        mesh.callees.denies_all = False
+        application.settimeout(60)
+        with socket.create_connection(("127.0.0.1", port)) as caller:
+            caller.sendall(b"hello")
+            application.accept()[0].close()
