@@ -102,6 +102,7 @@ nav:
       - Run the mesh:
           - Add a service: how-to/services.md
           - Add a database outside the mesh: how-to/external-services.md
+          - Extend Envoy: how-to/envoy-extensions.md
           - Deploy and drain: how-to/deploying.md
           - Route calls: how-to/routing.md
           - Configure proxies: how-to/proxy-settings.md
@@ -120,6 +121,7 @@ nav:
           - Services and checks: reference/services.md
           - Config entries: reference/config-entries.md
           - API gateway: reference/api-gateway.md
+          - Envoy extensions: reference/envoy-extensions.md
           - Routes of API gateways: reference/gateway-routes.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md

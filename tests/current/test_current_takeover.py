@@ -90,10 +90,13 @@ def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) 
     until(lambda: "there are none. Start Consul here again" in agent.log())
     assert not agent.leader()
     assert agent.get("/v1/agent/self?token=recover")
-    assert "service web-sidecar-proxy, its file is kept: Envoy extensions" in agent.log()
     agent.config["acl"] = {}
     _become(agent, OURS)
-    assert set(until(lambda: agent.get("/v1/agent/services"))) == {"web", "gone"}
+    assert set(until(lambda: agent.get("/v1/agent/services"))) == {
+        "web",
+        "web-sidecar-proxy",
+        "gone",
+    }
     assert agent.get("/v1/agent/checks")["service:web"]["Status"] == "warning"
     assert before <= _hashes(agent)
     agent.put("/v1/agent/service/deregister/gone")

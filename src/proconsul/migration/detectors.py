@@ -78,7 +78,7 @@ def unusable_extensions(findings: Findings) -> Iterable[str]:
     """Returns the entries with an extension that a proxy would leave out."""
 
     def is_unusable(extension: EnvoyExtension) -> bool:
-        from proconsul.domain.mesh.extensions.kinds import parse_arguments
+        from proconsul.domain.mesh.config_entries.extensions.kinds import parse_arguments
         from proconsul.mesh.envoy.extensions.apply import check_arguments
 
         try:

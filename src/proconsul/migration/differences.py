@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from proconsul.domain.acl.raw_envoy import raw_settings_of
-from proconsul.domain.mesh.extensions import scope
+from proconsul.domain.mesh.config_entries.extensions import scope
 from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.migration import detectors as d
 from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway

@@ -124,7 +124,7 @@ def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
         case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
             yield unsupported.JWT_SETTINGS, problem
         case ProxyConfigEntry() | ServiceConfigEntry() if row.envoy_extensions:
-            from proconsul.domain.mesh.extensions.kinds import extension_problems
+            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
             if any(each.name == unsupported.LAMBDA_EXTENSION for each in row.envoy_extensions):
                 yield unsupported.LAMBDA, "EnvoyExtensions"

@@ -23,9 +23,10 @@ LEFT_OUT = {
     r".*\.(Namespace|Partition|Sources\.Type)": (
         "`Namespace`, `Partition` and a source's `Type`, which have one valid value"
     ),
-    r".*\.(EnvoyExtensions\..*|SamenessGroup|CaCertificateProviderInstance|Defaults\.(Name|Peer))": (
-        "The fields that are refused, such as `EnvoyExtensions`"
+    r".*\.(SamenessGroup|CaCertificateProviderInstance|Defaults\.(Name|Peer))": (
+        "The fields that are refused, such as `SamenessGroup`"
     ),
+    r".*\.EnvoyExtensions\..*": "`EnvoyExtensions`, of which authorizers close connections on purpose",
     r".*\.Defaults\.Envoy\w+JSON": (
         "Envoy's JSON as the default of all upstreams, which would give them one port or destination"
     ),

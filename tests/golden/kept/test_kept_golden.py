@@ -27,7 +27,6 @@ from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.portability import unshareable, without_effect
 from proconsul.state.restore import split_records
-from proconsul.util import unsupported
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack import pack, unpack_large
@@ -86,10 +85,8 @@ def test_imported_rows_are_not_local_even_on_a_node_of_the_same_name() -> None:
         assert "db" not in tables.connect_names
 
 
-def test_everything_without_effect_is_listed() -> None:
-    assert dict(run_to_completion(without_effect(restored(PEERED).store.tables))) == {
-        unsupported.ENVOY_EXTENSIONS: ["service-defaults/api: EnvoyExtensions"],
-    }
+def test_everything_in_the_recorded_state_has_its_effect() -> None:
+    assert dict(run_to_completion(without_effect(restored(PEERED).store.tables))) == {}
 
 
 def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:

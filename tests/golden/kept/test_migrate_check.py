@@ -27,7 +27,7 @@ from proconsul.migration.peerings import check_peerings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import unsupported
-from proconsul.wire.msgpack import unpack_large
+from proconsul.wire.msgpack import pack, unpack_large
 from tests.interop.replica_support import archive_of
 from tests.support.kept_records import state_in
 from tests.support.server_support import running, server_config
@@ -38,7 +38,14 @@ from tests.support.waiting import until
 def snapshot(tmp_path: Path) -> Path:
     history = Path(__file__).with_name("history.msgpack.xz").read_bytes()
     path = tmp_path / "peered.snap"
-    path.write_bytes(archive_of(*unpack_large(lzma.decompress(history))[1][0]))
+    index, state = unpack_large(lzma.decompress(history))[1][0]
+    entry = {
+        "Kind": "service-defaults",
+        "Name": "function",
+        "EnvoyExtensions": [{"Name": "builtin/aws/lambda"}],
+    }
+    record = bytes([MessageType.CONFIG_ENTRY]) + pack(pack(entry["Kind"]) + pack({"Entry": entry}))
+    path.write_bytes(archive_of(index, state + record))
     return path
 
 
@@ -51,7 +58,8 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     assert main(["migrate", "check", *flags]) == 2
     report = json.loads(capsys.readouterr().out)
     missing = {row["Feature"]: row["Entries"] for row in report["MissingFeatures"]}
-    assert "api-gateway/edge" in missing[unsupported.API_GATEWAY]
+    assert missing[unsupported.LAMBDA] == ["service-defaults/function: EnvoyExtensions"]
+    assert "An authorizer that cannot be applied denies" in str(report)
     assert [f"segment in {snapshot.with_name('a.hcl')}"] in missing.values()
     assert ("1.16.4", "tested") in {(row["Version"], row["Support"]) for row in report["Versions"]}
     assert "envoy_extensions" in str(report["Obstacles"])
@@ -123,7 +131,7 @@ async def test_a_restore_needs_force(snapshot: Path) -> None:
         await until(lambda: server.ready_for_consistent_reads)
         tables = server.store.tables
         restore = server.snapshots.snapshot
-        with pytest.raises(DomainError, match=r"nothing was restored.*API gateway.*-force"):
+        with pytest.raises(DomainError, match=r"nothing was restored.*AWS Lambda.*-force"):
             await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
         assert server.store.tables is tables
         await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())

@@ -58,6 +58,10 @@ def test_every_declared_field_is_reported() -> None:
             feature = unsupported.explain_field(name)
             if not feature:
                 assert name in INFORMATIVE | {"MutualTLSMode"}
+            elif name == "EnvoyExtensions":  # Stored ones work, unless they are invalid.
+                if record is MessageType.CONFIG_ENTRY:
+                    assert _features(record, base | row) == {unsupported.EXTENSION_SETTINGS}
+                    checked += 1
             elif name == "PeerName":  # registrations cannot set it, but imports do
                 assert not _features(record, base | {name: "east"})
             elif feature != unsupported.NAMESPACES and not row.keys() & {"Check", "Checks"}:

@@ -44,8 +44,8 @@ def test_the_default_namespace_and_partition_are_dropped_at_any_depth() -> None:
         ("config", {"Kind": "service-intentions", "Partition": "a"}, "partitions"),
         ("config", {"Kind": "service-resolver", "Redirect": {"Namespace": "a"}}, "namespaces"),
         (
-            "config",
-            {"Kind": "proxy-defaults", "EnvoyExtensions": [{"Name": "a"}]},
+            "agent/service/register",
+            {"Name": "a", "Proxy": {"EnvoyExtensions": [{"Name": "a"}]}},
             "envoy extensions",
         ),
         ("config", {"Kind": "service-splitter", "Splits": [{"Partition": "a"}]}, "partitions"),

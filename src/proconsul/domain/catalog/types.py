@@ -190,7 +190,7 @@ class TransparentProxyConfig(GoStruct, frozen=True, gc=False):
 
 
 class EnvoyExtension(GoStruct, frozen=True, gc=False):
-    """A change of a proxy's resources. `domain.mesh.extensions` describes the arguments."""
+    """A change of a proxy's resources. `config_entries.extensions` describes the arguments."""
 
     name: str = ""
     required: bool = False

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
 from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
-from proconsul.domain.mesh.extensions.scope import inbound_guards
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.local_listeners import ALIASES, is_outbound_only
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings

@@ -10,9 +10,9 @@ from proconsul.domain.catalog.types import EnvoyExtension
 from proconsul.domain.errors import MeshWriteDeniedError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
+from proconsul.domain.mesh.config_entries.extensions.scope import HTTP, TCP, inbound_guards
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.extensions.scope import HTTP, TCP, inbound_guards
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import refuse
@@ -61,7 +61,10 @@ async def check_extensions(context: ServerContext, entry: c.ConfigEntry) -> None
 
 
 def _check_with_envoy_types(extensions: Sequence[EnvoyExtension], service: str | None) -> None:
-    from proconsul.domain.mesh.extensions.kinds import describe_invalid, parse_arguments
+    from proconsul.domain.mesh.config_entries.extensions.kinds import (
+        describe_invalid,
+        parse_arguments,
+    )
     from proconsul.mesh.envoy.extensions.apply import check_arguments
 
     for index, extension in enumerate(extensions):

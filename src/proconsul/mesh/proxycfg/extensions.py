@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import EnvoyExtension, NodeService, Upstream
-from proconsul.domain.mesh.extensions.arguments import ExtensionCallee
+from proconsul.domain.mesh.config_entries.extensions.arguments import ExtensionCallee
 from proconsul.mesh.envoy.extensions.plan import ExtensionPlan, PlannedExtension, select_extensions
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.destinations import destination_filter, keep_all
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.upstreams import Upstreams
@@ -28,6 +29,7 @@ def plan_extensions(
     wanted = central.extensions or proxy.proxy.envoy_extensions or []
     selected = yield from inputs.derive(0, _select, wanted, proxy.kind, inputs.envoy_version)
     trust = inputs.get(fetch.trust)
+    permitted = destination_filter(proxy, agent, inputs) if proxy.is_gateway else keep_all
     extensions = []
     upstreams = {}
     for extension in selected:
@@ -36,7 +38,7 @@ def plan_extensions(
             continue  # Each call would cause another one.
         extensions.append(extension)
         if callee and callee.target.service.name and trust:
-            collector = Upstreams(inputs, agent, trust)
+            collector = Upstreams(inputs, agent, trust, permitted=permitted)
             if upstream := _resolve(collector, callee, proxy.proxy.mesh_gateway.mode):
                 upstreams[extension.digest] = upstream
     if not extensions:

@@ -23,11 +23,11 @@ from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.upstream_config import as_config
 from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.mesh.extensions.scope import inbound_guards
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION
 from proconsul.domain.mesh.rules import (

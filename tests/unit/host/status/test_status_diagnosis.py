@@ -132,6 +132,10 @@ ONE_FAULT = [
     ),
     (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
     (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
+    (
+        machine.PROXY_INCOMPLETE,
+        {"registrations": ObservedRegistrations(SERVICES, [], {"p": ["left out"]})},
+    ),
     (machine.SERVICE_TOKEN, {"services": [ObservedService(WEB, has_valid_token=False)]}),
     (machine.APPLICATION_EXPOSED, {"services": [ObservedService(WEB, outside_addresses=["::"])]}),
     (machine.NAME_UNDECIDED, {"services": [ObservedService(WEB, namesake_warning="twice")]}),

@@ -2,17 +2,33 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import (
+    CONSUL_1_8,
+    CONSUL_1_16,
+    THIS_BUILD,
+    Release,
+    proconsul_release,
+)
+from proconsul.compat.servers import ServerRelease
+from proconsul.config import hcl
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
+from proconsul.domain.mesh.config_entries.extensions.versions import satisfies
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.mesh.extensions.versions import satisfies
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
+from proconsul.server.reads import RequestError
+from proconsul.server.replicas import ReplicaTracker
+from proconsul.state.fsm import Fsm
 from tests.support.endpoint_support import authorizer_for
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 from tests.support.http_in_memory import HttpInMemory
@@ -24,7 +40,18 @@ FILE = {"Local": {"Filename": "/a.wasm"}}
 
 @pytest.fixture
 def server() -> Any:
-    return HttpInMemory(has_all_reads=True).context
+    context: Any = HttpInMemory(has_all_reads=True).context
+    context.replicas = beside(THIS_BUILD)
+    return context
+
+
+def beside(release: Release) -> Any:
+    """Returns the tracker of a datacenter that has a server of this release."""
+    other = SimpleNamespace(id="b", replica=ServerRelease("b", release))
+    identity: Any = SimpleNamespace(datacenter="dc1", node_id="a")
+    raft: Any = SimpleNamespace(configuration=lambda: [SimpleNamespace(servers=[other])])
+    router: Any = SimpleNamespace(datacenters=lambda: ["dc1"], servers=lambda _: [other])
+    return ReplicaTracker(identity, raft, Fsm().store, router, router.servers)
 
 
 async def write(server: Any, rules: str, entry: dict[str, Any], op: str = "upsert") -> None:
@@ -98,6 +125,23 @@ async def test_an_invalid_extension_is_refused_with_the_reason(
 ) -> None:
     with pytest.raises(InvalidEntryError, match=error):
         await write(server, OPERATOR, defaults("db", extension))
+
+
+async def test_an_authorizer_is_refused_beside_a_server_that_could_lose_it(server: Any) -> None:
+    for release in (proconsul_release(~Capability.ENVOY_EXTENSIONS), CONSUL_1_8):
+        server.replicas = beside(release)
+        with pytest.raises(RequestError, match=release.label):
+            await write(server, OPERATOR, defaults("db", authz()))
+    server.replicas = beside(CONSUL_1_16)
+    await write(server, OPERATOR, defaults("db", authz()))
+
+
+def test_the_examples_of_the_guide_are_valid() -> None:
+    guide = Path(__file__).parents[4] / "docs/how-to/envoy-extensions.md"
+    examples = re.findall(r"```hcl(.*?)```", guide.read_text(), re.DOTALL)
+    assert examples
+    for example in examples:
+        from_map(hcl.loads(example)).normalize().validate()
 
 
 def test_constraints_mean_what_they_do_in_go_version() -> None:

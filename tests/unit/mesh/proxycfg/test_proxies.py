@@ -340,11 +340,11 @@ async def test_a_sidecar_denies_all_calls_without_an_extension_that_authorizes(
     seen = agent.serve(SIDECAR)
     for name, is_denied in (("builtin/property-override", False), ("builtin/ext-authz", True)):
         await settle()
-        before = seen[-1].by_type[LISTENER]
+        before = [row.body for row in seen[-1].by_type[LISTENER].values()]
         proxy = replace(TO_DB, envoy_extensions=[c.EnvoyExtension(name)])
         agent.state.add_service(replace(SIDECAR, proxy=proxy), "")
         await settle()
-        assert (seen[-1].by_type[LISTENER] != before) is is_denied
+        assert ([row.body for row in seen[-1].by_type[LISTENER].values()] != before) is is_denied
 
 
 async def start_envoy(agent: Agent, token: str = "Envoy's") -> ResourceSet:

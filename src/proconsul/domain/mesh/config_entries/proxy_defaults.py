@@ -67,7 +67,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
         if self.access_logs:
             yield from self.access_logs.problems()
         if self.envoy_extensions:
-            from proconsul.domain.mesh.extensions.kinds import extension_problems
+            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
             yield from extension_problems(self.envoy_extensions)
 

@@ -104,7 +104,7 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
         if self.upstream_config:
             yield from self.upstream_config.problems()
         if self.envoy_extensions:
-            from proconsul.domain.mesh.extensions.kinds import extension_problems
+            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
             yield from extension_problems(self.envoy_extensions)
 

@@ -17,8 +17,14 @@ from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from google.protobuf.message import Message
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.extensions.arguments import ExtensionArguments, ExtensionCallee
-from proconsul.domain.mesh.extensions.property_override import OverrideArguments, PropertyPatch
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
+    ExtensionArguments,
+    ExtensionCallee,
+)
+from proconsul.domain.mesh.config_entries.extensions.property_override import (
+    OverrideArguments,
+    PropertyPatch,
+)
 from proconsul.mesh.envoy import clusters
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint

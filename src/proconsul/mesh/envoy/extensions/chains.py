@@ -17,8 +17,9 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from google.protobuf.message import Message
 
-from proconsul.domain.mesh.extensions.scope import EXT_AUTHZ, HTTP, TCP
+from proconsul.domain.mesh.config_entries.extensions.scope import EXT_AUTHZ, HTTP, TCP
 from proconsul.mesh.envoy import forwarding
+from proconsul.mesh.envoy.edge.challenges import CHALLENGE_FILTER
 from proconsul.mesh.envoy.extensions.filters import CALLER_METADATA, ChainAddition, addition_of
 from proconsul.mesh.envoy.extensions.plan import PlannedExtension
 from proconsul.mesh.envoy.leases import (
@@ -151,7 +152,9 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         names_caller = manager.forward_client_cert_details == manager.SANITIZE_SET
         if names_caller and caller not in filters[:1]:
             filters.insert(0, caller)
-        index = max(added.place.index_in([row.name for row in filters]), int(names_caller))
+        names = [row.name for row in filters]
+        keeps_first = names_caller or CHALLENGE_FILTER in names
+        index = max(added.place.index_in(names), int(keeps_first))
         name = f"envoy.filters.http.{added.name}"
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
 

@@ -24,15 +24,15 @@ from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import StringValue
 from msgspec.structs import asdict
 
-from proconsul.domain.mesh.extensions import ext_authz, programs
-from proconsul.domain.mesh.extensions.arguments import (
+from proconsul.domain.mesh.config_entries.extensions import ext_authz, programs
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
     ExtensionArguments,
     ExtensionHeader,
     ExtensionRetries,
     GrpcTarget,
 )
-from proconsul.domain.mesh.extensions.otel import OtelArguments, OtelConfig
-from proconsul.domain.mesh.extensions.scope import HTTP
+from proconsul.domain.mesh.config_entries.extensions.otel import OtelArguments, OtelConfig
+from proconsul.domain.mesh.config_entries.extensions.scope import HTTP
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.resources import pack
 

@@ -13,7 +13,10 @@ from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from proconsul.domain.mesh.extensions.property_override import OverrideArguments, PropertyPatch
+from proconsul.domain.mesh.config_entries.extensions.property_override import (
+    OverrideArguments,
+    PropertyPatch,
+)
 from proconsul.mesh.envoy import clusters
 from proconsul.util.goquote import go_quote
 

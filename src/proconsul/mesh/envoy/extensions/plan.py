@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from proconsul import CONSUL_VERSION
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import EnvoyExtension
-from proconsul.domain.mesh.extensions.arguments import ExtensionArguments
-from proconsul.domain.mesh.extensions.kinds import parse_arguments
-from proconsul.domain.mesh.extensions.scope import FILTERS, ExtensionScope, scope_of
-from proconsul.domain.mesh.extensions.versions import satisfies
+from proconsul.domain.mesh.config_entries.extensions.arguments import ExtensionArguments
+from proconsul.domain.mesh.config_entries.extensions.kinds import parse_arguments
+from proconsul.domain.mesh.config_entries.extensions.scope import FILTERS, ExtensionScope, scope_of
+from proconsul.domain.mesh.config_entries.extensions.versions import satisfies
 from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 
+from proconsul.domain.mesh.config_entries.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.names import target_cluster
 from proconsul.mesh.envoy.resources import LISTENER, XdsResource

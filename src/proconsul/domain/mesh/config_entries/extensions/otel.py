@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import field
 from typing_extensions import override
 
-from proconsul.domain.mesh.extensions.arguments import (
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
     SECOND_NS,
     ArgumentBlock,
     ExtensionCallee,

@@ -10,8 +10,8 @@ from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import API_GATEWAY, CONNECT_PROXY
+from proconsul.domain.mesh.config_entries.extensions.scope import INBOUND, OUTBOUND
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
-from proconsul.domain.mesh.extensions.scope import INBOUND, OUTBOUND
 from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000

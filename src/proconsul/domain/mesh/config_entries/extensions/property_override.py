@@ -9,13 +9,13 @@ from msgspec import field
 from typing_extensions import override
 
 from proconsul.domain.catalog.types import CONNECT_PROXY
-from proconsul.domain.mesh.extensions.arguments import (
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
     ArgumentBlock,
     ExtensionArguments,
     ExtensionService,
     choice_problems,
 )
-from proconsul.domain.mesh.extensions.scope import INBOUND, OUTBOUND
+from proconsul.domain.mesh.config_entries.extensions.scope import INBOUND, OUTBOUND
 
 
 class PatchFilter(ArgumentBlock, frozen=True):

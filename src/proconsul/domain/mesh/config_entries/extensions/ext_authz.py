@@ -8,7 +8,7 @@ from msgspec import field
 from typing_extensions import override
 
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
-from proconsul.domain.mesh.extensions.arguments import (
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
     ArgumentBlock,
     ExtensionCallee,
     ExtensionHeader,
@@ -18,7 +18,7 @@ from proconsul.domain.mesh.extensions.arguments import (
     choice_problems,
     count_problems,
 )
-from proconsul.domain.mesh.extensions.scope import HTTP
+from proconsul.domain.mesh.config_entries.extensions.scope import HTTP
 
 _RELATIVE = ("BeforeFirstMatch", "AfterFirstMatch", "BeforeLastMatch", "AfterLastMatch")
 

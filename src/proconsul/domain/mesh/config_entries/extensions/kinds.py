@@ -10,13 +10,16 @@ from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.types import EnvoyExtension
 from proconsul.domain.catalog.validate import free_form_problem
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
-from proconsul.domain.mesh.extensions import scope
-from proconsul.domain.mesh.extensions.arguments import ArgumentBlock, ExtensionArguments
-from proconsul.domain.mesh.extensions.ext_authz import AuthzArguments
-from proconsul.domain.mesh.extensions.otel import OtelArguments
-from proconsul.domain.mesh.extensions.programs import LuaArguments, WasmArguments
-from proconsul.domain.mesh.extensions.property_override import OverrideArguments
-from proconsul.domain.mesh.extensions.versions import satisfies
+from proconsul.domain.mesh.config_entries.extensions import scope
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
+    ArgumentBlock,
+    ExtensionArguments,
+)
+from proconsul.domain.mesh.config_entries.extensions.ext_authz import AuthzArguments
+from proconsul.domain.mesh.config_entries.extensions.otel import OtelArguments
+from proconsul.domain.mesh.config_entries.extensions.programs import LuaArguments, WasmArguments
+from proconsul.domain.mesh.config_entries.extensions.property_override import OverrideArguments
+from proconsul.domain.mesh.config_entries.extensions.versions import satisfies
 from proconsul.util import unsupported
 from proconsul.util.goquote import go_quote
 

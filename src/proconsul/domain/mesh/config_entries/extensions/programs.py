@@ -9,7 +9,7 @@ from typing import Any
 from msgspec import field
 from typing_extensions import override
 
-from proconsul.domain.mesh.extensions.arguments import (
+from proconsul.domain.mesh.config_entries.extensions.arguments import (
     SECOND_NS,
     ArgumentBlock,
     ExtensionCallee,
@@ -19,7 +19,7 @@ from proconsul.domain.mesh.extensions.arguments import (
     FilterArguments,
     choice_problems,
 )
-from proconsul.domain.mesh.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
+from proconsul.domain.mesh.config_entries.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
 
 
 class LuaArguments(FilterArguments, frozen=True):
