@@ -18,7 +18,7 @@ from proconsul.compat.releases import (
     proconsul_release,
 )
 from proconsul.compat.servers import ServerRelease
-from proconsul.config import hcl
+from proconsul.config.sources import parse_object
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
 from proconsul.domain.mesh.config_entries.extensions.versions import satisfies
@@ -141,7 +141,7 @@ def test_the_examples_of_the_guide_are_valid() -> None:
     examples = re.findall(r"```hcl(.*?)```", guide.read_text(), re.DOTALL)
     assert examples
     for example in examples:
-        from_map(hcl.loads(example)).normalize().validate()
+        from_map(parse_object(example, "hcl", "guide")).normalize().validate()
 
 
 def test_constraints_mean_what_they_do_in_go_version() -> None:
