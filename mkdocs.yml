@@ -123,6 +123,7 @@ nav:
           - API gateway: reference/api-gateway.md
           - Envoy extensions: reference/envoy-extensions.md
           - Routes of API gateways: reference/gateway-routes.md
+          - Certificates by ACME: reference/acme.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
           - Causes: reference/causes.md

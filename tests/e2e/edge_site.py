@@ -65,9 +65,11 @@ class EdgeSite:
         self.address = host.lan
         self.configure = mesh.configure
         self.authority = TestAuthority(folder)
-        mesh.primary.put("/v1/acl/policy", {"Name": GATEWAY, "Rules": GATEWAY_RULES})
-        token = mesh.primary.put("/v1/acl/token", {"Policies": [{"Name": GATEWAY}]})
+        policy = {"Name": f"{GATEWAY}-{host.label}"}
+        mesh.primary.put("/v1/acl/policy", {**policy, "Rules": GATEWAY_RULES})
+        token = mesh.primary.put("/v1/acl/token", {"Policies": [policy]})
         self.token = json.loads(token)["SecretID"]
+        mesh.token(GATEWAY)  # This waits until all datacenters have the tokens.
         flags = "-gateway=api", "-register", f"-service={GATEWAY}", f"-address={host.lan}"
         self.envoy, self.admin = mesh.envoy(host, GATEWAY, *flags, token=self.token)
 

@@ -105,7 +105,7 @@ def test_challenges_precede_tokens_and_routes_but_only_for_managed_hosts(
         edge.configure("service-defaults", "web", Protocol="http")
         edge.route("guarded", "web", on="http", Hostnames=["*.guarded.test"])
         edge.route("shop", "web", on="https", Hostnames=["shop.test"])
-        edge.wait_for(308, "http://shop.test/")
+        edge.wait_for(401, f"http://a.guarded.test{PATH}/{TOKEN}")
         entry = ca.entry("shop", "shop.test", "a.guarded.test", "unrouted.test")
         edge.mesh.primary.put("/v1/config", entry)
         assert "AAAA records" in _wait_for_field(edge, "LastError")
@@ -126,6 +126,8 @@ def test_challenges_precede_tokens_and_routes_but_only_for_managed_hosts(
         edge.mesh.primary.put("/v1/config", entry)
         _wait_for_field(edge, "RenewAt")
         edge.wait_for(503, SHOP)  # The certificate is verified, and `web` does not run.
+        edge.wait_for(308, "http://shop.test/")
+        assert edge.request(f"http://shop.test{PATH}/{TOKEN}").body == expected
 
 
 @pytest.fixture
@@ -139,7 +141,7 @@ def edges(worlds: Worlds, tmp_path: Path) -> Iterator[list[EdgeSite]]:
         sites[0].listen(*LISTENERS)
         sites[0].route("shop", "web", on="https", Hostnames=["shop.test"])
         for site in sites:
-            site.wait_for(308, "http://shop.test/")
+            site.wait_for(404, "http://other.test/")
         yield sites
 
 

@@ -12,6 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.compat.releases import CONSUL_1_16, UNANNOUNCED, Release
+from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeIssuance
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.edge.issued import issued_entry
@@ -101,12 +104,13 @@ async def test_a_reader_gets_no_key_and_cannot_order(server: Server, orders: Ord
 
     async def shown(token: str) -> str:
         kinds = ("acme-certificate", "inline-certificate")
-        return repr([await call(server, "ConfigEntry.List", kind=k, token=token) for k in kinds])
+        lists = [await call(server, "ConfigEntry.List", kind=kind, token=token) for kind in kinds]
+        return b"".join(map(encode, lists)).decode("latin-1")
 
     assert order.thumbprint in await shown(reader)
     assert "PRIVATE KEY" not in await shown(reader)
-    assert repr(order.key_pem) in await shown(MASTER)
-    assert repr(_account_keys(server)[0]) not in await shown(MASTER)
+    assert order.key_pem in await shown(MASTER)
+    assert _account_keys(server)[0] not in await shown(MASTER)
     owner = await new_token(server, 'mesh = "read"\nservice "shop" { policy = "write" }')
     for method in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
         assert "Permission denied" in await error_of(
@@ -242,3 +246,13 @@ async def test_a_restored_certificate_is_renewed_with_the_restored_account(
     )
     assert (await orders.get()).thumbprint == first.thumbprint
     assert _held(server).private_key == first.key_pem
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [CONSUL_1_16, UNANNOUNCED])
+async def test_the_kind_is_refused_beside_a_server_that_would_not_renew(
+    server: Server, release: Release, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    servers = ServerSet("dc1", [ServerRelease("s2", release)])
+    monkeypatch.setattr(server.context, "raft_servers", lambda: servers)
+    assert "entries are refused" in await error_of(server, "ConfigEntry.Apply", entry=acme_entry())
