@@ -21,7 +21,10 @@ def require_one_account(store: Store, entry: ConfigEntry) -> None:
     if not isinstance(entry, AcmeCertificateConfigEntry):
         return
     for other in store.config_entries.all(entry.kind).value:
-        if not isinstance(other, AcmeCertificateConfigEntry) or other.account == entry.account:
+        if (
+            not isinstance(other, AcmeCertificateConfigEntry)
+            or other.account_id == entry.account_id
+        ):
             continue
         shared = set(entry.hostnames or ()).intersection(other.hostnames or ())
         if shared and go_lower(other.name) != go_lower(entry.name):

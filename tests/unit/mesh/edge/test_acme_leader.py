@@ -24,6 +24,9 @@ from proconsul.mesh.edge.acme.accounts import ACME_ACCOUNT
 from proconsul.mesh.edge.acme.client import AcmeClient
 from proconsul.mesh.edge.acme.schedule import OrderError
 from proconsul.pki.agent_ca import new_key
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.clock import parse_rfc3339
+from tests.support import server_support
 from tests.support.promotion_support import MASTER, federation
 from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.support.waiting import until
@@ -191,7 +194,7 @@ async def test_the_ca_can_advance_a_renewal(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_failed", [False, True])
-async def test_the_next_leader_has_the_account_and_the_backoff(
+async def test_a_restarted_leader_has_the_account_and_the_backoff(
     tmp_path: Path, orders: Orders, has_failed: bool
 ) -> None:
     async with federation(tmp_path, 1) as running:
@@ -256,3 +259,27 @@ async def test_the_kind_is_refused_beside_a_server_that_would_not_renew(
     servers = ServerSet("dc1", [ServerRelease("s2", release)])
     monkeypatch.setattr(server.context, "raft_servers", lambda: servers)
     assert "entries are refused" in await error_of(server, "ConfigEntry.Apply", entry=acme_entry())
+
+
+@pytest.mark.extended
+async def test_another_leader_repeats_an_abandoned_order_after_the_backoff(
+    tmp_path: Path, orders: Orders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedule, "RETRY_S_MIN", 10)
+    servers = [
+        Server(server_support.server_config(name, tmp_path / name, bootstrap_expect=3), Metrics())
+        for name in ("s1", "s2", "s3")
+    ]
+    async with server_support.running(*servers):
+        await until(lambda: any(server.ready_for_consistent_reads for server in servers))
+        await _write(servers[0], acme_entry())
+        abandoned = await orders.get()
+        follower, _, leader = sorted(servers, key=lambda server: server.context.is_leader)
+        backoff_ends = parse_rfc3339(_issuance(leader).next_attempt)
+        await leader.aclose()
+        repeated = await orders.get()
+        assert time.time() >= backoff_ends > 0
+        assert abandoned.response.cancelled()
+        assert repeated.thumbprint == abandoned.thumbprint
+        repeated.issue()
+        await until(lambda: _held(follower))

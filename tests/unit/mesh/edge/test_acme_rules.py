@@ -80,7 +80,7 @@ def test_no_branch_gets_the_key_even_if_the_order_is_shared_with_it() -> None:
     ("change", "days"),
     [
         ({}, 60),
-        ({"Email": "ops@shop.test"}, 60),
+        ({"Email": "ops@shop.test"}, 0),
         ({"Hostnames": ["shop.test", "www.shop.test"]}, 0),
         ({"Directory": "https://other.invalid/"}, 0),
     ],

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from hashlib import sha256
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -43,7 +44,7 @@ class AcmeIssuance(GoStruct, frozen=True, gc=False):
     """The names in the present certificate."""
     not_after: str = ""
     renew_at: str = ""
-    """It is empty while there is no certificate for the entry's present hostnames and directory."""
+    """It is empty while there is no certificate for the entry's present hostnames and account."""
     attempts: Int64 = 0
     """The orders that have begun since the last success."""
     last_error: str = ""
@@ -68,9 +69,10 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     issuance: AcmeIssuance | None = None
 
     @property
-    def account(self) -> str:
+    def account_id(self) -> str:
         """Entries share an account at the CA if this is equal."""
-        return f"{self.directory} {self.email}"
+        account = f"{self.directory} {self.email}"
+        return sha256(account.encode("utf-8", "surrogateescape")).hexdigest()
 
     @override
     def normalize(self) -> Self:
@@ -105,7 +107,7 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
         if not isinstance(stored, AcmeCertificateConfigEntry) or stored.issuance is None:
             return replace(self, issuance=None)
         kept = stored.issuance
-        if (self.hostnames, self.directory) != (stored.hostnames, stored.directory):
+        if (self.hostnames, self.account_id) != (stored.hostnames, stored.account_id):
             kept = AcmeIssuance(kept.thumbprint, kept.hostnames, kept.not_after)
         if not kept.retry_after:
             kept = replace(kept, last_error="", last_error_at="")

@@ -12,14 +12,14 @@ from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificat
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
 
 DIGEST_KEY = "acme-digest"
-DIRECTORY_KEY = "acme-directory"
+ACCOUNT_KEY = "acme-account"
 
 
 def issued_entry(
     order: AcmeCertificateConfigEntry, chain_pem: str, key_pem: str
 ) -> InlineCertificateConfigEntry:
     """Returns the entry that holds the result of an order."""
-    meta = {DIGEST_KEY: _digest(chain_pem), DIRECTORY_KEY: order.directory}
+    meta = {DIGEST_KEY: _digest(chain_pem), ACCOUNT_KEY: order.account_id}
     return InlineCertificateConfigEntry(
         name=order.name, certificate=chain_pem, private_key=key_pem, meta=meta
     ).normalize()

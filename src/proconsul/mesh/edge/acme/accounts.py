@@ -7,7 +7,6 @@ an account is not stored, because the CA finds it by the key.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from hashlib import sha256
 
 from msgspec import Struct
 
@@ -25,17 +24,12 @@ class AcmeAccount(Struct, frozen=True):
 ACME_ACCOUNT = Record("acme-account", AcmeAccount)
 
 
-def account_id(entry: AcmeCertificateConfigEntry) -> str:
-    """Returns the ID of the record that has the entry's account."""
-    return sha256(entry.account.encode()).hexdigest()
-
-
 async def sync_accounts(
     context: ServerContext, entries: Iterable[AcmeCertificateConfigEntry]
 ) -> dict[str, str]:
     """Creates the entries' keys, and deletes all others. Returns them by ID. Raises Raft's errors."""
     keys = {row.id: row.key_pem for row in context.store.metadata.all(ACME_ACCOUNT).value}
-    needed = set(map(account_id, entries))
+    needed = {entry.account_id for entry in entries}
     for unused in sorted(keys.keys() - needed):
         await context.put_record(ACME_ACCOUNT, None, unused)
         del keys[unused]

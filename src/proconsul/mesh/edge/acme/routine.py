@@ -12,7 +12,7 @@ from proconsul.domain.mesh.config_entries.acme_certificate import (
     AcmeCertificateConfigEntry,
     AcmeIssuance,
 )
-from proconsul.mesh.edge.acme.accounts import account_id, sync_accounts
+from proconsul.mesh.edge.acme.accounts import sync_accounts
 from proconsul.mesh.edge.acme.renewer import Renewer, settings_of
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.backoff import RateLimiter
@@ -50,7 +50,7 @@ class _Renewers:
         keys = await sync_accounts(self._context, entries)
         for settings, entry in wanted.items():
             if settings not in self._tasks:
-                renew = partial(self._renew, entry, keys[account_id(entry)])
+                renew = partial(self._renew, entry, keys[entry.account_id])
                 self._tasks[settings] = self._scope.supervise("renewer", renew)
 
     async def _renew(self, entry: AcmeCertificateConfigEntry, account_key_pem: str) -> None:

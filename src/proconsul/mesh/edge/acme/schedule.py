@@ -14,7 +14,7 @@ from proconsul.domain.mesh.config_entries.acme_certificate import (
     AcmeIssuance,
 )
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
-from proconsul.domain.mesh.edge.issued import DIRECTORY_KEY, is_issued
+from proconsul.domain.mesh.edge.issued import ACCOUNT_KEY, is_issued
 from proconsul.mesh.edge.acme.chains import read_leaf
 from proconsul.runtime.backoff import Backoff
 from proconsul.util.clock import parse_rfc3339, rfc3339
@@ -60,7 +60,7 @@ def observe(
         return missing
     leaf = read_leaf(held.certificate)
     found = replace(missing, hostnames=leaf.hostnames, not_after=_format(leaf.validity.ends_s))
-    if not leaf.covers(entry) or (held.meta or {}).get(DIRECTORY_KEY) != entry.directory:
+    if not leaf.covers(entry) or (held.meta or {}).get(ACCOUNT_KEY) != entry.account_id:
         return found
     # The CA may have advanced the renewal of this certificate.
     is_same = before.not_after == found.not_after
