@@ -19,6 +19,7 @@ from proconsul.dev.waiting import Missing
 from proconsul.testing.worlds import LoopbackNetwork, Worlds
 from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
 from tests.e2e.mesh_cases import CENTRAL, eventually
+from tests.support.extension_entries import authz
 from tests.support.pebble import Pebble
 
 pytestmark = pytest.mark.peer
@@ -128,6 +129,12 @@ def test_challenges_precede_tokens_and_routes_but_only_for_managed_hosts(
         edge.wait_for(503, SHOP)  # The certificate is verified, and `web` does not run.
         edge.wait_for(308, "http://shop.test/")
         assert edge.request(f"http://shop.test{PATH}/{TOKEN}").body == expected
+
+        first = {"ProxyType": "api-gateway", "InsertOptions": {"Location": "First"}}
+        denies = authz("Grpc", {"URI": "127.0.0.1:1"}, **first)
+        edge.configure("service-defaults", "edge", EnvoyExtensions=[denies])
+        edge.wait_for(403, "http://a.guarded.test/")
+        assert edge.request(f"http://a.guarded.test{PATH}/{TOKEN}").body == expected
 
 
 @pytest.fixture

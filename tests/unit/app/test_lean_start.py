@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 
 def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     code = "import sys, proconsul.cli.agent.run, proconsul.app.agent; print(*sys.modules)"
@@ -23,3 +25,11 @@ def test_joining_addresses_loads_no_providers() -> None:
     )
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert {"proconsul.cluster.discovery.cloud", "importlib.metadata"}.isdisjoint(loaded)
+
+
+@pytest.mark.extended
+def test_a_server_starts_without_the_acme_library() -> None:
+    code = "import sys, proconsul.app.server; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "proconsul.mesh.edge.acme.routine" in loaded
+    assert {"acme", "josepy", "requests"}.isdisjoint(loaded)
