@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -19,6 +20,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
 from proconsul.mesh.envoy.edge import routes
 from proconsul.mesh.envoy.resources import LISTENER, ROUTE, SECRET, ResourceSet
+from proconsul.mesh.proxycfg import fetch
 from proconsul.rpc import methods
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, gateway, http_route, listener, rule
@@ -73,6 +75,23 @@ async def test_a_route_keeps_its_backend_until_the_new_one_in_a_peer_is_known() 
     assert addresses(after, EAST_DB) == ["198.51.100.1:8443"]
     assert EAST_DB.encode() in after.of_type(ROUTE)["80"].body
     assert LISTENER not in changed_types(before, after)
+
+
+async def test_a_backend_in_a_branch_is_called_through_our_gateways_with_its_roots(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    of_federation = fetch.trust
+
+    async def trust(query: Any) -> Any:
+        return replace(await of_federation(query), branches={"shop1": "a root"})
+
+    monkeypatch.setattr(fetch, "trust", trust)
+    async with edge() as cluster:
+        cluster.route("db", HTTP, entry("service-resolver", "db", Redirect={"Datacenter": "shop1"}))
+        await asyncio.sleep(10)
+        found = await cluster.resources()
+    assert addresses(found, "db.default.shop1.internal.t.consul") == ["10.0.0.9:8443"]
+    assert "branch:shop1" in found.of_type(SECRET)
 
 
 @pytest.mark.parametrize("tls", [{"Certificates": [{"Name": "gone"}]}, {"MinVersion": "TLSv1_3"}])

@@ -44,12 +44,13 @@ def proxy_at(node: str, own: str, **meta: str) -> c.CheckServiceNode:
     )
 
 
-async def test_only_our_proxies_and_servers_may_call_a_peers_service() -> None:
+@pytest.mark.parametrize("kind", [c.API_GATEWAY, c.INGRESS_GATEWAY])
+async def test_only_our_proxies_and_servers_may_call_a_peers_service(kind: str) -> None:
     hosts = ("10.0.0.5", "10.0.0.6", "8.8.8.8", "fd00::5", "name.example")
     ingress = c.ServiceDump(nodes=[sidecar_row("in", "10.4.0.1")])
     async with serving(GATEWAY) as cluster:
         cluster.register(*(sidecar_row("db", host) for host in hosts))
-        cluster.servers.set(f"{methods.INTERNAL_SERVICE_DUMP} {c.INGRESS_GATEWAY}", ingress)
+        cluster.servers.set(f"{methods.INTERNAL_SERVICE_DUMP} {kind}", ingress)
         found = await cluster.resources()
     assert addresses(found, EAST_DB) == ["198.51.100.1:8443"]
     assert sources(found, EAST) == [
