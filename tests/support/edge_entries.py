@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 from proconsul.domain.log.messages import MessageType, encode_command
@@ -12,6 +13,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.edge.status_planner import DerivedWrite, StatusPlanner
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
+from tests.support.certs import CertificateFiles
 
 Json = dict[str, Any]
 
@@ -41,6 +43,15 @@ def http_route(name: str, *rules: Json, **fields: Any) -> Json:
 def tcp_route(name: str, backend: str, **fields: Any) -> Json:
     head = {"Kind": "tcp-route", "Name": name, "Parents": [{"Name": "edge"}]}
     return {**head, "Services": [{"Name": backend}], **fields}
+
+
+def inline_certificate(name: str, files: CertificateFiles) -> Json:
+    return {
+        "Kind": "inline-certificate",
+        "Name": name,
+        "Certificate": Path(files.certificate).read_text(),
+        "PrivateKey": Path(files.key).read_text(),
+    }
 
 
 def protocol(service: str, value: str = "http") -> Json:
