@@ -105,18 +105,26 @@ def test_statuses_and_bindings_equal_consuls(servers: list[AgentProcess]) -> Non
     _write(servers, gateway(listener("a", 1, "absent")), *(case[0] for case in cases))
     _write(servers, *(route for case in cases for route in case[1:]))
     ours, consul = servers
-    before = _stored(consul)
-    statuses = (row["Status"] for row in before.values() if "Status" in row)
-    assert len({row["Reason"] for status in statuses for row in status["Conditions"]}) == 11
+    before, snapshot = until(partial(_state_at_rest, consul))
+    seen = {condition["Reason"] for row in before.values() for condition in _conditions(row)}
+    assert len(seen) == 11, "the inputs must reach every reason of Consul 1.16"
 
     # Our leader takes Consul's state over, and changes only the messages of failures.
-    assert ours.request("PUT", "/v1/snapshot", consul.request("GET", "/v1/snapshot")[2])[0] == 200
+    assert ours.request("PUT", "/v1/snapshot", snapshot)[0] == 200
     _write(servers, gateway(name="last"))
     after = _stored(ours)
     for key, row in before.items():
         assert _times(after[key]) == _times(row), key
         if _is_healthy(row):
             assert after[key]["ModifyIndex"] == row["ModifyIndex"], key
+
+
+def _state_at_rest(server: AgentProcess) -> tuple[dict[str, Any], bytes]:
+    """Consul's controllers continue to write for a while after their results are right."""
+    entries = _stored(server)
+    snapshot = server.request("GET", "/v1/snapshot")[2]
+    assert _stored(server) == entries
+    return entries, snapshot
 
 
 def _conditions(row: Json) -> list[Json]:

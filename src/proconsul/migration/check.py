@@ -6,6 +6,7 @@ import asyncio
 
 from proconsul.client import Client
 from proconsul.migration.differences import check_differences
+from proconsul.migration.edge import check_way_back
 from proconsul.migration.findings import Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.peerings import check_peerings
@@ -56,4 +57,5 @@ def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
     findings.check_other_agents(are_checked=agents_checked)
     check_peerings(findings)
     check_differences(findings)
+    check_way_back(findings)
     asyncio.run(check_handshakes(findings))

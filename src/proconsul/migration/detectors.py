@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from proconsul.acl.auth.validators import build_validator
 from proconsul.domain.acl.parsing import parse_rules
@@ -29,6 +29,16 @@ from proconsul.util.steps import run_to_completion
 
 Detector: TypeAlias = Callable[[Findings], Iterable[str]]
 """Returns the names of the affected objects, without secrets."""
+
+
+class Difference(NamedTuple):
+    """A line of docs/reference/divergence.md."""
+
+    title: str
+    """The beginning of its line, without markup."""
+    detect: Detector
+    is_obstacle: bool = False
+    """True if the affected objects would certainly stop working."""
 
 
 def services_where(is_affected: Callable[[NodeService], object]) -> Detector:

@@ -6,22 +6,15 @@ A test fails if a line of that page has neither a detector here, nor a reason wh
 from __future__ import annotations
 
 from operator import attrgetter
-from typing import NamedTuple
 
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.mesh.config_entries.extensions import scope
 from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.migration import detectors as d
+from proconsul.migration.detectors import Difference
+from proconsul.migration.edge import EDGE_DIFFERENCES
 from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, INTENTIONS, POLICIES
-
-
-class Difference(NamedTuple):
-    title: str
-    """The beginning of its line, without markup."""
-    detect: d.Detector
-    is_obstacle: bool = False
-    """True if the affected objects would certainly stop working."""
 
 
 def check_differences(findings: Findings) -> None:
@@ -47,6 +40,7 @@ _METRICS_SINKS = d.either(
 )
 
 DIFFERENCES = (
+    *EDGE_DIFFERENCES,
     Difference(
         "Values and transactions above 1 MiB need higher limits on the servers, too",
         d.setting(

@@ -1,0 +1,199 @@
+"""Finds the gateways and routes that would notice a migration, in either direction (ADR 70)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import cast
+
+from proconsul.compat.releases import CONSUL_1_16
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.http_route import HTTPRouteRule
+from proconsul.domain.mesh.edge import ports
+from proconsul.domain.mesh.edge.binding import (
+    GatewayBinding,
+    ListenerBinding,
+    RouteEntry,
+    backends_of,
+    bind_checked,
+    check_route,
+    gateways_of,
+    selects,
+)
+from proconsul.domain.mesh.edge.derived import gateway_referents, route_referents
+from proconsul.domain.requirements import requirements
+from proconsul.migration import detectors as d
+from proconsul.migration import edge_routes
+from proconsul.migration.detectors import Difference
+from proconsul.migration.findings import Findings
+
+_ANY_DATACENTER = "dc1"
+"""A snapshot does not name its datacenter, and protocols are the same in all."""
+_EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
+
+
+def check_way_back(findings: Findings) -> None:
+    """Adds a warning for each entry of a gateway that Consul 1.16 could not store, or would refuse."""
+    for kind in _EDGE_KINDS:
+        for entry in findings.store.config_entries.all(kind).value:
+            findings.warnings += (
+                f"Before going back to Consul 1.16, {remedy}" for remedy in _remedies(entry)
+            )
+
+
+def _remedies(entry: c.ConfigEntry) -> Iterator[str]:
+    name = _label(entry)
+    if not CONSUL_1_16.has(entry.NEEDS):
+        yield f"delete {name} and replace its effect, because that release lacks the kind"
+        return
+    if fields := sorted(
+        {path for path, needs in requirements(entry) if not CONSUL_1_16.has(needs)}
+    ):
+        yield f"remove {', '.join(fields)} from {name}"
+    match entry:
+        case c.HTTPRouteConfigEntry() if any("*" in host for host in entry.hostnames or ()):
+            yield f"move the wildcard in the Hostnames of {name} to a listener"
+        case c.APIGatewayConfigEntry():
+            hostnames = {(row.port, row.hostname) for row in entry.listeners or ()}
+            if len(dict(hostnames)) < len(hostnames):
+                yield f"give each Hostname of {name} a port of its own"
+
+
+def _label(entry: c.ConfigEntry) -> str:
+    return f"{entry.KIND}/{entry.name}"
+
+
+def _bindings(findings: Findings) -> Iterator[GatewayBinding]:
+    entries = findings.store.config_entries
+    stored = entries.all(c.HTTP_ROUTE).value + entries.all(c.TCP_ROUTE).value
+    routes = [
+        check_route(route, route_referents(route, entries.find, _ANY_DATACENTER))
+        for route in cast("list[RouteEntry]", stored)
+    ]
+    for gateway in cast("list[c.APIGatewayConfigEntry]", entries.all(c.API_GATEWAY).value):
+        yield bind_checked(gateway, routes, gateway_referents(gateway, entries.find))
+
+
+def _on_listeners(find_names: Callable[[ListenerBinding], Iterable[str]]) -> d.Detector:
+    return lambda findings: (
+        f"{c.HTTP_ROUTE}/{name}"
+        for binding in _bindings(findings)
+        for bound in binding.listeners
+        if bound.listener.protocol == "http"
+        for name in find_names(bound)
+    )
+
+
+def _rules_where(is_affected: Callable[[HTTPRouteRule], bool]) -> d.Detector:
+    return d.entries_where(c.HTTP_ROUTE, lambda route: any(map(is_affected, route.rules or ())))
+
+
+def _routes_where(is_affected: Callable[[Findings, c.HTTPRouteConfigEntry], bool]) -> d.Detector:
+    return lambda findings: (
+        _label(route)
+        for route in findings.store.config_entries.all(c.HTTP_ROUTE).value
+        if is_affected(findings, cast("c.HTTPRouteConfigEntry", route))
+    )
+
+
+def _backends_with(*protocols: str) -> d.Detector:
+    def is_affected(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
+        referents = route_referents(route, findings.store.config_entries.find, _ANY_DATACENTER)
+        return any(protocol in protocols for protocol in referents.protocols.values())
+
+    return _routes_where(is_affected)
+
+
+def _has_router(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
+    entries = findings.store.config_entries
+    return any(entries.find(c.SERVICE_ROUTER, name) for name in backends_of(route))
+
+
+def _has_other_hostnames(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
+    entries = findings.store.config_entries
+    gateways = (entries.of_type(c.APIGatewayConfigEntry, name).value for name in gateways_of(route))
+    return any(
+        edge_routes.has_other_hostnames(listener, route)
+        for gateway in filter(None, gateways)
+        for listener in gateway.listeners or ()
+        if any(selects(parent, gateway.name, listener) for parent in route.parents or ())
+    )
+
+
+def _all_routes(bound: ListenerBinding) -> Iterator[str]:
+    return (each.route.entry.name for each in bound.attachments)
+
+
+def _routes_with_hostnames(bound: ListenerBinding) -> Iterator[str]:
+    return (each.route.entry.name for each in bound.attachments if each.hostnames != ("*",))
+
+
+def _failing_routes(bound: ListenerBinding) -> Iterator[str]:
+    routes = (each.route for each in bound.attachments)
+    return (row.entry.name for row in routes if row.invalid_backends or not row.valid_backends)
+
+
+def _beside_missing_certificates(findings: Findings) -> Iterator[str]:
+    for binding in _bindings(findings):
+        if any(bound.missing_certificates for bound in binding.listeners):
+            usable = (bound for bound in binding.listeners if bound.is_usable)
+            yield from (_label(each.route.entry) for bound in usable for each in bound.attachments)
+
+
+def _redirecting_gateways(findings: Findings) -> Iterator[str]:
+    entries = findings.store.config_entries
+    for binding in _bindings(findings):
+        stored = entries.of_type(GatewayPolicyConfigEntry, binding.gateway.name).value
+        policy = stored or GatewayPolicyConfigEntry()
+        by_port = ports.listeners_by_port(binding)
+        if any(any(ports.redirect_table(by_port, port, policy).values()) for port in by_port):
+            yield _label(binding.gateway)
+
+
+def _invalid_entries(findings: Findings) -> Iterator[str]:
+    for kind in _EDGE_KINDS:
+        yield from d.entries_where(kind, lambda entry: any(entry.problems()))(findings)
+
+
+EDGE_DIFFERENCES = (
+    Difference("A route's prefix matches whole segments", _rules_where(edge_routes.has_prefix)),
+    Difference(
+        "Matches have the precedence of the Gateway API",
+        _on_listeners(edge_routes.reordered_routes),
+    ),
+    Difference(
+        "Only the first condition for a header or a parameter counts",
+        _rules_where(edge_routes.repeats_a_name),
+    ),
+    Difference(
+        "Hostnames match as in the Gateway API",
+        d.either(_routes_where(_has_other_hostnames), _on_listeners(edge_routes.fallback_routes)),
+    ),
+    Difference("The port in a request's Host is ignored", _on_listeners(_routes_with_hostnames)),
+    Difference(
+        "A backend that is written with weight 0 gets no requests",
+        _rules_where(edge_routes.may_have_no_weight),
+    ),
+    Difference("A rewrite replaces whole segments", _rules_where(edge_routes.rewrites_differently)),
+    Difference("A backend's service-router applies", _routes_where(_has_router)),
+    Difference("Routes to http2 and grpc services are served", _backends_with("http2", "grpc")),
+    Difference(
+        "TLS listeners offer HTTP/2",
+        _on_listeners(lambda bound: _all_routes(bound) if bound.certificates else ()),
+    ),
+    Difference("An invalid backend fails only its share", _on_listeners(_failing_routes)),
+    Difference("A missing certificate affects only its listener", _beside_missing_certificates),
+    Difference(
+        "Invalid routes, gateways and certificates are refused", _invalid_entries, is_obstacle=True
+    ),
+    Difference("An API gateway normalises paths and limits requests", _on_listeners(_all_routes)),
+    Difference(
+        "An API gateway believes forwarding headers only from trusted proxies",
+        _on_listeners(_all_routes),
+    ),
+    Difference("A host that is routed only with TLS is redirected to HTTPS", _redirecting_gateways),
+    Difference(
+        "A read-only token does not get a certificate's private key",
+        d.with_acls(d.entries_where(c.INLINE_CERTIFICATE)),
+    ),
+)
