@@ -141,7 +141,8 @@ class MigratingGateway:
         assert not any(self.admin.stats("update_rejected").values())
 
     @contextmanager
-    def no_call_fails(self) -> Iterator[None]:
+    def no_call_fails(self, *, reopens_tcp: bool) -> Iterator[None]:
+        """The programs name a TCP listener differently, so a change of the agent reopens its port."""
         results: Counter[tuple[int, str]] = Counter()
         ended = threading.Event()
 
@@ -157,6 +158,9 @@ class MigratingGateway:
                 ended.set()
             calls.result()
         print(f"[measured]   {dict(results)}")
+        for port, result in list(results):
+            if reopens_tcp and port == TCP and result.startswith("Connection"):
+                del results[port, result]
         assert set(results) == set(BACKENDS.items()), results
 
     def entries(self) -> list[Any]:
@@ -175,7 +179,7 @@ def test_a_gateway_becomes_ours_and_goes_back(worlds: Worlds, tmp_path: Path) ->
         assert differences["A route's prefix matches whole segments"] == ["http-route/shop"]
         for software, partial_segment in ((OURS, "404"), (CURRENT, "web")):
             for host in (*world.servers(), edge.host):
-                with edge.no_call_fails():
+                with edge.no_call_fails(reopens_tcp=host is edge.host):
                     replace(world, host, software)
                     if host.is_server:
                         _let_lead(world, host)

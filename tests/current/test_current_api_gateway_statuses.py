@@ -156,3 +156,30 @@ def test_topology_and_usage_equal_consuls(servers: list[AgentProcess]) -> None:
         usage = server.get("/v1/operator/usage")["Usage"]["dc1"]
         assert usage["ConnectServiceInstances"]["api-gateway"] == 1
         assert usage["BillableServiceInstances"] == 1
+
+
+@pytest.mark.parametrize("is_primary_ours", [True, False])
+def test_a_mixed_federation_comes_to_rest(tmp_path: Path, is_primary_ours: bool) -> None:
+    """The leaders disagree about the route to a gRPC service, and neither corrects the other for ever."""
+    programs = (OURS, current()) if is_primary_ours else (current(), OURS)
+    with closing(Agents(tmp_path)) as agents:
+        primary, secondary = (
+            ready(agents.server(program, name, datacenter=name, primary_datacenter="dc1"))
+            for program, name in zip(programs, ("dc1", "dc2"), strict=True)
+        )
+        secondary.put(f"/v1/agent/join/{primary.address}?wan=1")
+        routes = (http_route("shop"), http_route("rpc", rule("rpc")))
+        for entry in (protocol("web"), protocol("rpc", "grpc"), gateway(), *routes):
+            primary.put("/v1/config", entry)
+
+        def is_at_rest(server: AgentProcess) -> bool:
+            rows = _stored(server)
+            assert len(rows) == 4
+            assert "shop" in str(rows["bound-api-gateway/edge"])
+            assert _conditions(rows["http-route/rpc"])
+            assert _is_healthy(rows["http-route/rpc"]) == server.ours
+            index = server.index("/v1/config/http-route")
+            return server.index(f"/v1/config/http-route?index={index}&wait=3s") == index
+
+        for server in (primary, secondary):
+            until(partial(is_at_rest, server))

@@ -6,9 +6,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 
 from proconsul.compat.releases import CONSUL_1_16
+from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTPRouteRule
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
 from proconsul.domain.mesh.edge import ports
 from proconsul.domain.mesh.edge.binding import (
     GatewayBinding,
@@ -21,7 +25,9 @@ from proconsul.domain.mesh.edge.binding import (
     selects,
 )
 from proconsul.domain.mesh.edge.derived import gateway_referents, route_referents
+from proconsul.domain.mesh.edge.precedence import candidates_of
 from proconsul.domain.requirements import requirements
+from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes
 from proconsul.migration import detectors as d
 from proconsul.migration import edge_routes
 from proconsul.migration.detectors import Difference
@@ -109,6 +115,35 @@ def _has_router(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
     return any(entries.find(c.SERVICE_ROUTER, name) for name in backends_of(route))
 
 
+def _defeats_router(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
+    """Returns True if the builder of Envoy's routes cannot combine the route with a backend's router."""
+    find = findings.store.config_entries.find
+    checked = check_route(route, route_referents(route, find, _ANY_DATACENTER))
+    chains = {
+        name: compile_chain(
+            CompileRequest(name, _ANY_DATACENTER, "consul", _ANY_DATACENTER), ChainEntries.of(find)
+        )
+        for name in checked.valid_backends
+        if find(c.SERVICE_ROUTER, name)
+    }
+    try:
+        for candidate in candidates_of(APIGatewayListener(), checked):
+            for backend in candidate.rule.services or ():
+                if backend.name in chains:
+                    list(backend_routes(candidate, backend, chains[backend.name], ALL_REQUESTS))
+    except (ValueError, RegexpError):
+        return True
+    return False
+
+
+def _has_tls_without_certificates(gateway: c.APIGatewayConfigEntry) -> bool:
+    return any(row.tls.is_enabled and not row.tls.certificates for row in gateway.listeners or ())
+
+
+def _has_several_certificates(gateway: c.APIGatewayConfigEntry) -> bool:
+    return any(len(row.tls.certificates or ()) > 1 for row in gateway.listeners or ())
+
+
 def _has_other_hostnames(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
     entries = findings.store.config_entries
     gateways = (entries.of_type(c.APIGatewayConfigEntry, name).value for name in gateways_of(route))
@@ -176,20 +211,40 @@ EDGE_DIFFERENCES = (
     ),
     Difference("A rewrite replaces whole segments", _rules_where(edge_routes.rewrites_differently)),
     Difference("A backend's service-router applies", _routes_where(_has_router)),
+    Difference(
+        "Some routes cannot be combined with a backend's router",
+        _routes_where(_defeats_router),
+        is_obstacle=True,
+    ),
     Difference("Routes to http2 and grpc services are served", _backends_with("http2", "grpc")),
     Difference(
         "TLS listeners offer HTTP/2",
         _on_listeners(lambda bound: _all_routes(bound) if bound.certificates else ()),
     ),
     Difference("An invalid backend fails only its share", _on_listeners(_failing_routes)),
+    Difference(
+        "A listener with TLS settings needs a certificate",
+        d.entries_where(c.API_GATEWAY, _has_tls_without_certificates),
+        is_obstacle=True,
+    ),
+    Difference(
+        "An unknown server name gets the listener's first certificate",
+        d.entries_where(c.API_GATEWAY, _has_several_certificates),
+    ),
     Difference("A missing certificate affects only its listener", _beside_missing_certificates),
     Difference(
         "Invalid routes, gateways and certificates are refused", _invalid_entries, is_obstacle=True
     ),
     Difference("An API gateway normalises paths and limits requests", _on_listeners(_all_routes)),
     Difference(
-        "An API gateway believes forwarding headers only from trusted proxies",
-        _on_listeners(_all_routes),
+        "API and ingress gateways believe forwarding headers only from trusted proxies",
+        d.either(
+            _on_listeners(_all_routes),
+            d.entries_where(
+                c.INGRESS_GATEWAY,
+                lambda entry: any(row.protocol != "tcp" for row in entry.listeners or ()),
+            ),
+        ),
     ),
     Difference("A host that is routed only with TLS is redirected to HTTPS", _redirecting_gateways),
     Difference(

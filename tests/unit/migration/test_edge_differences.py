@@ -23,7 +23,11 @@ from tests.support.edge_entries import (
 )
 
 HEADER = {"Match": "exact", "Name": "x", "Value": "1"}
-ROUTER = {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"NumRetries": 1}}]}
+ROUTER = {
+    "Kind": "service-router",
+    "Name": "web",
+    "Routes": [{"Match": {"HTTP": {"PathRegex": ".*b"}}}],
+}
 
 
 def _check(*entries: Json) -> Findings:
@@ -92,6 +96,7 @@ def _beside_host(prefix: str) -> list[Json]:
         ("weight 0", _weights(100, 1), _weights(90, 10)),
         ("rewrite", _rewrite("/strip", "/"), _rewrite("/old", "/new")),
         ("service-router applies", [ROUTER, *_route()], _route()),
+        ("cannot be combined", [ROUTER, *_route(_path("regex", "/a.*"))], [ROUTER, *_route()]),
         ("Routes to http2", [protocol("web", "grpc"), *_route()], _route()),
         ("invalid backend", _route(rule("web", "db")), _route()),
         (
@@ -110,8 +115,15 @@ def test_only_an_affected_route_is_named(
 ) -> None:
     findings = _check(*noticed)
     assert _affected(findings, words) == ["http-route/r"]
-    assert findings.verdict == ("unsafe" if words == "Invalid routes" else "safe")
+    assert findings.verdict == (
+        "unsafe" if words in ("Invalid routes", "cannot be combined") else "safe"
+    )
     assert _affected(_check(*unnoticed), words) == []
+
+
+def test_a_listener_that_relies_on_the_certificate_of_the_mesh_is_an_obstacle() -> None:
+    findings = _check(gateway(listener("a", 443, TLS={"MinVersion": "TLSv1_2"})))
+    assert "needs a certificate: correct api-gateway/edge" in str(findings.obstacles)
 
 
 def test_the_effects_of_tls_are_named(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -17,11 +18,15 @@ from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.replication import ConfigEntryReplica
+from proconsul.mesh.edge import statuses
 from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.state.errors import StateError
 from proconsul.telemetry.metrics import Metrics
 from tests.interop.replica_support import archive_of
 from tests.support.edge_entries import EdgeState, Json, gateway, http_route, protocol, reasons
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
+from tests.support.promotion_support import federation
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
@@ -97,3 +102,37 @@ async def test_many_statuses_cost_a_secondary_few_rounds_and_no_copies(cluster: 
     ops = [request.op for request in requests if isinstance(request, ConfigEntryRequest)]
     assert ops.count(c.UPSERT) == 2
     assert len(ops) == 2 + routes + 2
+
+
+@pytest.mark.slow
+async def test_a_refused_status_delays_no_other_and_is_retried(cluster: Cluster) -> None:
+    server = cluster.first
+
+    async def refuse_one(context: ServerContext, request: ConfigEntryRequest) -> object:
+        if request.entry.name == "a":
+            raise StateError("an old server cannot store it")
+        return await commit_entry(context, request)
+
+    with mock.patch.object(statuses, "commit_entry", refuse_one):
+        await _write(server, http_route("a"))
+        await _write(server, http_route("b"))
+        await _all_routes_have(server, 1, "GatewayNotFound")
+    await _all_routes_have(server, 2, "GatewayNotFound")
+
+
+@pytest.mark.extended
+async def test_a_promotion_rewrites_nothing_and_both_leaders_continue(tmp_path: Path) -> None:
+    async with federation(tmp_path) as sites:
+        servers = list(sites.servers.values())
+        for entry in (protocol("web"), gateway(), http_route("before")):
+            await _write(servers[0], entry)
+        for server in servers:
+            await _all_routes_have(server, 1, "Bound")
+        before = [server.store.config_entries.find(c.HTTP_ROUTE, "before") for server in servers]
+        await sites.promote("dc2")
+        await sites.agree_on("dc2", "dc1", "dc2")
+        await _write(servers[0], http_route("after"))
+        for server, route in zip(servers, before, strict=True):
+            await _all_routes_have(server, 2, "Bound")
+            assert server.store.config_entries.find(c.HTTP_ROUTE, "before") == route
+        assert not sites.conflicts("dc1")

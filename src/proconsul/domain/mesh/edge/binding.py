@@ -17,7 +17,9 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
 )
 from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
-from proconsul.domain.mesh.config_entries.intention_permissions import IntentionJWTRequirement
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    provider_names,
+)
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
 
@@ -61,7 +63,7 @@ class CheckedRoute:
         """True if listeners take the route. Without a backend, only HTTP can respond with an error."""
         if self.problem:
             # Requests that need a JWT must fail, and not reach a wider route without one.
-            return bool(route_providers(self.entry))
+            return bool(self.entry.jwt_providers())
         return self.entry.KIND == HTTP_ROUTE or bool(self.valid_backends)
 
 
@@ -151,7 +153,7 @@ def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
         invalid_backends=frozenset(
             name for name in backends_of(route) if referents.protocols.get(name) not in protocols
         ),
-        missing_jwt_providers=_missing_providers(route_providers(route), referents),
+        missing_jwt_providers=_missing_providers(route.jwt_providers(), referents),
     )
 
 
@@ -167,19 +169,9 @@ def gateways_of(route: RouteEntry) -> set[str]:
     return {parent.name for parent in route.parents or () if parent.kind in ("", API_GATEWAY)}
 
 
-def route_providers(route: RouteEntry) -> set[str]:
-    """Returns the names of the JWT providers that a route mentions."""
-    if isinstance(route, TCPRouteConfigEntry):
-        return set()
-    filters = [rule.filters for rule in route.rules or ()]
-    filters += (service.filters for rule in route.rules or () for service in rule.services or ())
-    return _provider_names(each.jwt for each in filters if each.jwt)
-
-
 def listener_providers(listener: APIGatewayListener) -> set[str]:
     """Returns the names of the JWT providers in a listener's policies."""
-    policies = (listener.override, listener.default)
-    return _provider_names(policy.jwt for policy in policies if policy and policy.jwt)
+    return {name for jwt in listener.jwt_requirements() for name in provider_names(jwt)}
 
 
 def selects(parent: ResourceReference, gateway: str, listener: APIGatewayListener) -> bool:
@@ -238,10 +230,6 @@ def _bind_listener(
         missing_certificates=tuple(each for each in named if each not in existing),
         missing_jwt_providers=_missing_providers(listener_providers(listener), referents),
     )
-
-
-def _provider_names(requirements: Iterable[IntentionJWTRequirement]) -> set[str]:
-    return {provider.name for each in requirements for provider in each.providers or ()}
 
 
 def _missing_providers(names: Iterable[str], referents: Referents) -> frozenset[str]:

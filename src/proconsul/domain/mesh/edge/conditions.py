@@ -89,6 +89,8 @@ def _resolution(bound: ListenerBinding) -> _Statement:
     if bound.missing_certificates:
         names = _list_names(certificate.name for certificate in bound.missing_certificates)
         return False, "InvalidCertificateRef", f"certificate {names} not found"
+    if bound.lacks_certificate:
+        return False, "InvalidCertificateRef", "listener has TLS settings: add Certificates to them"
     if bound.missing_jwt_providers:
         return False, "InvalidJWTProviderRef", _describe_providers(bound.missing_jwt_providers)
     return True, RESOLVED_REFS, "resolved refs"

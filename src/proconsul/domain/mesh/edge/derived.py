@@ -39,7 +39,6 @@ from proconsul.domain.mesh.edge.binding import (
     RouteEntry,
     backends_of,
     listener_providers,
-    route_providers,
 )
 
 
@@ -52,7 +51,7 @@ def route_referents(route: RouteEntry, find: Find, datacenter: str) -> Referents
         with suppress(ChainError):
             graph.assemble()
             protocols[backend] = graph.protocol
-    return Referents(protocols, jwt_providers=_existing_providers(route_providers(route), find))
+    return Referents(protocols, jwt_providers=_existing_providers(route.jwt_providers(), find))
 
 
 def gateway_referents(gateway: APIGatewayConfigEntry, find: Find) -> Referents:
@@ -105,7 +104,7 @@ def bound_entry(
     for bound in binding.listeners:
         working = _working_routes(bound)
         routes |= working
-        shown = list(working) if is_safe_for_consul(bound) else []
+        shown = list(working) if _is_safe_for_consul(bound) else []
         listeners.append(
             BoundAPIGatewayListener(
                 bound.listener.name, shown or None, list(bound.certificates) or None
@@ -125,10 +124,10 @@ def bound_entry(
     return stored if stored and _unordered(stored) == _unordered(wanted) else wanted
 
 
-def is_safe_for_consul(bound: ListenerBinding) -> bool:
-    """Returns False if an agent of Consul would serve the listener without its TLS or its JWTs."""
+def _is_safe_for_consul(bound: ListenerBinding) -> bool:
+    """Returns False if an agent of Consul would serve the listener without its certificate or its JWTs."""
     needs_jwt = listener_providers(bound.listener) or any(
-        route_providers(attachment.route.entry) for attachment in bound.attachments
+        attachment.route.entry.jwt_providers() for attachment in bound.attachments
     )
     return not needs_jwt and not bound.lacks_certificate
 
