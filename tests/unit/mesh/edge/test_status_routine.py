@@ -26,15 +26,15 @@ from proconsul.telemetry.metrics import Metrics
 from tests.interop.replica_support import archive_of
 from tests.support.edge_entries import EdgeState, Json, gateway, http_route, protocol, reasons
 from tests.support.enrolment_support import ROOT, Cluster, started_primary
-from tests.support.promotion_support import federation
+from tests.support.promotion_support import MASTER, federation
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
 cluster = pytest.fixture(started_primary, name="cluster")
 
 
-async def _write(server: Server, entry: Json) -> None:
-    request = ConfigEntryRequest(c.UPSERT, "dc1", from_map(entry), ROOT)
+async def _write(server: Server, entry: Json, token: str = ROOT) -> None:
+    request = ConfigEntryRequest(c.UPSERT, "dc1", from_map(entry), token)
     await server.call(methods.CONFIG_ENTRY_APPLY, request)
 
 
@@ -125,13 +125,13 @@ async def test_a_promotion_rewrites_nothing_and_both_leaders_continue(tmp_path: 
     async with federation(tmp_path) as sites:
         servers = list(sites.servers.values())
         for entry in (protocol("web"), gateway(), http_route("before")):
-            await _write(servers[0], entry)
+            await _write(servers[0], entry, MASTER)
         for server in servers:
             await _all_routes_have(server, 1, "Bound")
         before = [server.store.config_entries.find(c.HTTP_ROUTE, "before") for server in servers]
         await sites.promote("dc2")
         await sites.agree_on("dc2", "dc1", "dc2")
-        await _write(servers[0], http_route("after"))
+        await _write(servers[0], http_route("after"), MASTER)
         for server, route in zip(servers, before, strict=True):
             await _all_routes_have(server, 2, "Bound")
             assert server.store.config_entries.find(c.HTTP_ROUTE, "before") == route
