@@ -37,6 +37,7 @@ SUBJECTS = {
     "each other service that it names": "shop",
     "the destination": "db",
     "the gateway": "ingress",
+    "the API gateway": "edge",
     "the terminating gateway": "egress",
     "the mesh gateway": "mesh-gateway",
     "the key": "app/color",

@@ -15,7 +15,6 @@ def enterprise(features: str) -> str:
 NAMESPACES = enterprise("Namespaces")
 PARTITIONS = enterprise("Partitions")
 SAMENESS_GROUPS = enterprise("Sameness groups")
-API_GATEWAY = "The API gateway is not supported: use an ingress gateway"
 LAMBDA = "AWS Lambda is not supported: call the function's URL through a terminating gateway"
 LAMBDA_EXTENSION = "builtin/aws/lambda"
 EXTENSION_SETTINGS = "Some settings of Envoy extensions are not supported: change them"

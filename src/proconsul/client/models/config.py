@@ -157,6 +157,25 @@ class FileSystemCertificateConfigEntry(Model):
     modify_index: int = json_field("ModifyIndex")
 
 
+class GatewayPolicyConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    trusted_proxies: list[str] = json_field("TrustedProxies")
+    redirect_to_https: str = json_field("RedirectToHTTPS")
+    redirect_port: int = json_field("RedirectPort")
+    request_headers_timeout: str = json_field("RequestHeadersTimeout")
+    stream_idle_timeout: str = json_field("StreamIdleTimeout")
+    idle_timeout: str = json_field("IdleTimeout")
+    max_concurrent_streams: int = json_field("MaxConcurrentStreams")
+    headers_with_underscores_action: str = json_field("HeadersWithUnderscoresAction")
+    path_with_escaped_slashes_action: str = json_field("PathWithEscapedSlashesAction")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
 class GatewayServiceTLSConfig(Model):
     """An object of `config.put` and other operations."""
 

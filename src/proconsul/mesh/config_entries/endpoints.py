@@ -56,6 +56,8 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.state.tables import entry_key
 from proconsul.util import unsupported
 
+_COSTLY_TO_VALIDATE = (c.ServiceIntentionsConfigEntry, c.ServiceResolverConfigEntry, c.EdgeEntry)
+
 
 class ConfigEntries:
     """Writes the config entries of this datacenter."""
@@ -70,8 +72,10 @@ class ConfigEntries:
         entry = request.entry.normalize()
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = self._replacing(replace(request, op=op, entry=entry))
-        if entry.kind in (c.SERVICE_INTENTIONS, c.SERVICE_RESOLVER):
-            self._require_write(entry, call)  # before the work of parsing patterns and filters
+        if isinstance(entry, _COSTLY_TO_VALIDATE):
+            self._require_write(
+                entry, call
+            )  # before the work of parsing patterns, filters and keys
         await validate_entry(entry)
         self._require_write(entry, call)
         await check_extensions(context, entry)

@@ -132,7 +132,7 @@ async def test_writes_need_mesh_write_and_nobody_writes_a_binding_or_a_status(
 ) -> None:
     token = await new_token(server, 'mesh = "read"\nservice_prefix "" { policy = "write" }')
     for op in (c.UPSERT, c.DELETE):
-        for body in (GATEWAY, HTTP_ROUTE, TCP_ROUTE, CERTIFICATE, FILES):
+        for body in (GATEWAY, HTTP_ROUTE, TCP_ROUTE, CERTIFICATE, FILES, gateway(Port=0)):
             with pytest.raises(PermissionDeniedError, match="mesh:write"):
                 await write(server, body, token, op)
         with pytest.raises(PermissionDeniedError, match="controller"):
