@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
 import pytest
 
 from tests.current.test_current_intentions import QUORUM, beside, lead
@@ -11,9 +15,15 @@ from tests.support.extension_entries import authz, defaults, lua, override
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
 
+@pytest.fixture
+def agents(tmp_path: Path) -> Iterator[Agents]:
+    with closing(Agents(tmp_path)) as started:
+        yield started
+
+
 def test_both_leaders_write_extensions_that_both_servers_read(agents: Agents) -> None:
     theirs = ready(agents.server(current(), "theirs", **QUORUM))
-    ours = beside(agents, theirs)
+    ours = ready(beside(agents, theirs))
     patch = override("outbound cluster", "/connect_timeout/seconds", 7, "a", "b")
     shown = []
     for name, leader, follower in (("a", theirs, ours), ("b", ours, theirs)):

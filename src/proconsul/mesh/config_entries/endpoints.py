@@ -36,7 +36,11 @@ from proconsul.mesh.config_entries.admission import (
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.denials import write_denied
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
-from proconsul.mesh.config_entries.extensions import authorize_extensions, check_extensions
+from proconsul.mesh.config_entries.extensions import (
+    authorize_extensions,
+    check_extensions,
+    may_lose_extensions,
+)
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
@@ -93,6 +97,8 @@ class ConfigEntries:
             if entry.kind in (c.SERVICE_INTENTIONS, ACME_CERTIFICATE):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
                 request = self._replacing(request)
+            elif may_lose_extensions(entry, call.authorizer):
+                await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
             check_permissive(context.store, entry)
             require_one_account(context.store, entry)
@@ -172,7 +178,7 @@ class ConfigEntries:
         check_fit(context.store, make(entry.kind, entry.name))
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry, deleted=True))
-            if request.op == c.DELETE_CAS:
+            if request.op == c.DELETE_CAS or may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)
             if request.op == c.DELETE_CAS:

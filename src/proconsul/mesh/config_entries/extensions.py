@@ -19,6 +19,11 @@ from proconsul.server.reads import refuse
 from proconsul.state.store import Store
 
 
+def may_lose_extensions(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
+    """Returns True if the write must wait for earlier ones, which may add extensions that it has to keep."""
+    return entry.KIND == c.SERVICE_DEFAULTS and not authorizer.mesh_write()
+
+
 def authorize_extensions(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) -> None:
     """Raises `PermissionDeniedError` if a caller without `mesh:write` changes or bypasses extensions.
 

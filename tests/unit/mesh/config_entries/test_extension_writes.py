@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,6 +21,7 @@ from proconsul.compat.releases import (
 from proconsul.compat.servers import ServerRelease
 from proconsul.config.sources import parse_object
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
 from proconsul.domain.mesh.config_entries.extensions.versions import satisfies
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -32,6 +34,7 @@ from proconsul.state.fsm import Fsm
 from tests.support.endpoint_support import authorizer_for
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 from tests.support.http_in_memory import HttpInMemory
+from tests.support.single_server import error_of, leading_server, new_token
 
 OWNER = 'service_prefix "" { policy = "write" }'
 OPERATOR = OWNER + ' mesh = "write"'
@@ -134,6 +137,18 @@ async def test_an_authorizer_is_refused_beside_a_server_that_could_lose_it(serve
             await write(server, OPERATOR, defaults("db", authz()))
     server.replicas = beside(CONSUL_1_16)
     await write(server, OPERATOR, defaults("db", authz()))
+
+
+async def test_a_concurrent_write_of_a_services_token_does_not_undo_a_new_authorizer() -> None:
+    async with leading_server() as leader:
+        token = await new_token(leader, OWNER)
+        for name, method in (("a", "ConfigEntry.Apply"), ("b", "ConfigEntry.Delete")):
+            guarded = ConfigEntryRequest("upsert", "dc1", from_map(defaults(name, authz())))
+            _, error = await asyncio.gather(
+                leader.context.apply(MessageType.CONFIG_ENTRY, guarded),
+                error_of(leader, method, entry=from_map(defaults(name)), token=token),
+            )
+            assert "mesh:write" in error
 
 
 def test_the_examples_of_the_guide_are_valid() -> None:
