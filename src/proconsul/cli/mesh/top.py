@@ -14,7 +14,7 @@ from proconsul.cli.reports import decode_report, findings, table
 from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.diagnostics.traffic.report import TrafficReport
-from proconsul.domain.mesh.traffic import MeasuredCall
+from proconsul.domain.mesh.traffic import LOCAL_REPLIES, MeasuredCall
 from proconsul.util.command_errors import UsageError, error_prefix
 
 REFRESH_S = 2.0
@@ -112,7 +112,7 @@ def _notes(report: TrafficReport, service: str) -> Iterator[str]:
 
 def _calls(report: TrafficReport, rows_max: int) -> Iterator[str]:
     if not report.measured:
-        yield "No sidecar or ingress gateway was measured."
+        yield "No sidecar or gateway was measured."
     elif not report.calls:
         yield f"No matching calls were counted in the last {report.window_seconds:.0f} s."
     else:
@@ -124,18 +124,24 @@ def _calls(report: TrafficReport, rows_max: int) -> Iterator[str]:
 
 def _row(call: MeasuredCall) -> list[str]:
     is_tcp = call.protocol == "tcp"
-    place = (
-        f"peer {call.destination_peer}" if call.destination_peer else call.destination_datacenter
-    )
     return [
         f"{call.source} ({call.source_datacenter})",
-        f"{call.destination} ({place})",
+        _destination(call),
         f"{call.rate:.1f} {'conn' if is_tcp else 'req'}/s",
         _share(call.errors, call.rate),
         "" if is_tcp else _share(call.rejected, call.rate),
         *map(_latency, (call.p50, call.p95, call.p99)),
         f"{call.open} open, {_throughput(call.bytes)}" if is_tcp else "",
     ]
+
+
+def _destination(call: MeasuredCall) -> str:
+    if call.local_reply:
+        reply = LOCAL_REPLIES.get(call.local_reply)
+        return f"itself ({reply.description if reply else call.local_reply})"
+    if call.destination_peer:
+        return f"{call.destination} (peer {call.destination_peer})"
+    return f"{call.destination} ({call.destination_datacenter})"
 
 
 def _share(part: float, whole: float) -> str:

@@ -115,6 +115,9 @@ def _add_proxy(families: _Families, place: str, proxy: SampledProxy, capacity: i
 
 def _cluster_labels(cluster: ClusterSample) -> Iterator[tuple[str, str]]:
     callee = cluster.callee
+    if callee.local_reply:
+        yield "reason", callee.local_reply
+        return
     yield "envoy_cluster_name", cluster.name
     if callee.service:
         yield "consul_destination_service", callee.service
@@ -133,6 +136,10 @@ def _target(callee: Callee) -> str:
 
 def _add_cluster(families: _Families, labels: str, cluster: ClusterSample) -> None:
     """Counters at zero are included, because `rate` would miss their first increase."""
+    if cluster.callee.local_reply:
+        total = sum(cluster.counters.values())
+        families.add("proconsul_mesh_local_replies_total", "counter", labels, total)
+        return
     prefix = "envoy_cluster_zone_" if cluster.zone else "envoy_cluster_"
     if cluster.zone is None:
         families.add(f"{prefix}upstream_cx_active", "gauge", labels, cluster.open)

@@ -97,6 +97,7 @@ def _bounded(part: DatacenterTraffic) -> DatacenterTraffic:
             destination_datacenter=plain_name(call.destination_datacenter),
             destination_peer=plain_name(call.destination_peer),
             protocol=plain_name(call.protocol),
+            local_reply=plain_name(call.local_reply),
         )
         for call in ranked[:BRANCH_ROWS_MAX]
     ]

@@ -5,7 +5,7 @@ Consul has none of them, and none is stored.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -18,7 +18,7 @@ from proconsul.util.errors import WireError
 
 QUERY = "proconsul:traffic"
 """The gossip query with which a leader asks each agent for one `NodeSamples`."""
-CALLER_KINDS = (catalog.CONNECT_PROXY, catalog.INGRESS_GATEWAY)
+CALLER_KINDS = (catalog.CONNECT_PROXY, catalog.INGRESS_GATEWAY, catalog.API_GATEWAY)
 """The proxies at which calls begin. Other gateways only forward calls that these have counted."""
 PROXY_KINDS = (*CALLER_KINDS, catalog.MESH_GATEWAY, catalog.TERMINATING_GATEWAY)
 SAMPLE_BYTES_MAX = 512 << 10
@@ -59,6 +59,32 @@ Figure: TypeAlias = Annotated[float, Meta(ge=0, le=1e30)]
 _Name: TypeAlias = Annotated[str, Meta(max_length=1024)]
 
 
+class LocalReply(NamedTuple):
+    """A kind of response that an API gateway sends without calling a service."""
+
+    statistic: str
+    """The end of the names of Envoy's counters."""
+    counter: CounterName
+    description: str
+
+
+LOCAL_REPLIES = {
+    "no-route": LocalReply("no_route", "upstream_rq_4xx", "404, no route"),
+    "bad-path": LocalReply(
+        "downstream_rq_failed_path_normalization", "upstream_rq_4xx", "400, invalid path"
+    ),
+    "no-jwt": LocalReply("jwt_authn.denied", "upstream_rq_4xx", "401, no valid JWT"),
+    "forbidden": LocalReply("rbac.denied", "upstream_rq_4xx", "403, forbidden"),
+    "rate-limit": LocalReply(
+        "http_local_rate_limit.enforced", "upstream_rq_4xx", "429, rate limit"
+    ),
+    "redirect": LocalReply("rq_redirect", "upstream_rq_3xx", "redirect"),
+    "no-backend": LocalReply("no_cluster", "upstream_rq_5xx", "5xx, no backend"),
+    "fixed": LocalReply("rq_direct_response", "upstream_rq_2xx", "fixed response"),
+}
+"""The keys are part of the JSON output. Envoy does not count the status of a fixed response."""
+
+
 class Callee(Struct, frozen=True, array_like=True):
     """A service in a datacenter or in a peer. It is empty for the clusters of a forwarding gateway."""
 
@@ -66,11 +92,13 @@ class Callee(Struct, frozen=True, array_like=True):
     datacenter: _Name = ""
     peer: _Name = ""
     subset: _Name = ""
+    local_reply: _Name = ""
+    """A key of `LOCAL_REPLIES` if the proxy itself has responded. The other fields are then empty."""
 
     def is_readable(self, authorizer: Authorizer) -> bool:
         """Returns True if a token may see figures about this service."""
         if not self.service:  # the name of a gateway's cluster can reveal any service or server
-            return authorizer.reads_whole_catalog()
+            return bool(self.local_reply) or authorizer.reads_whole_catalog()
         return (authorizer.for_imported() if self.peer else authorizer).service_read(self.service)
 
 
@@ -163,6 +191,8 @@ class MeasuredCall(GoStruct, frozen=True, kw_only=True):
     p50: Figure | None
     p95: Figure | None
     p99: Figure | None
+    local_reply: str = ""
+    """Why an API gateway has responded itself, such as `no-route`. It is then also the destination."""
 
 
 class DatacenterTraffic(GoStruct, frozen=True):

@@ -80,7 +80,7 @@ def measure_calls(pairs: Iterable[SamplePair]) -> list[MeasuredCall]:
     return [
         MeasuredCall(
             source=source,
-            destination=callee.service,
+            destination=source if callee.local_reply else callee.service,
             destination_datacenter=callee.datacenter,
             destination_peer=callee.peer,
             protocol=protocol,
@@ -92,6 +92,7 @@ def measure_calls(pairs: Iterable[SamplePair]) -> list[MeasuredCall]:
             p50=tally.percentile_ms(0.5),
             p95=tally.percentile_ms(0.95),
             p99=tally.percentile_ms(0.99),
+            local_reply=callee.local_reply,
         )
         for (source, callee, protocol), tally in rates.items()
     ]

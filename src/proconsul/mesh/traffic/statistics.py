@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Annotated, NamedTuple, get_args
 from urllib.parse import quote
 
@@ -13,7 +13,13 @@ import msgspec
 from msgspec import Meta, Struct
 
 from proconsul.domain.base import prepared
-from proconsul.domain.mesh.traffic import Callee, CallProtocol, ClusterSample, CounterName
+from proconsul.domain.mesh.traffic import (
+    LOCAL_REPLIES,
+    Callee,
+    CallProtocol,
+    ClusterSample,
+    CounterName,
+)
 from proconsul.mesh.statistics_socket import SECRET_HEADER, socket_name
 from proconsul.net.http.client import send_request
 
@@ -23,7 +29,8 @@ _COUNTERS: Mapping[str, CounterName] = {name: name for name in get_args(CounterN
 _OPEN = "upstream_cx_active"
 _LATENCY = "upstream_rq_time"
 _WANTED = "|".join(map(re.escape, (*_COUNTERS, _OPEN, _LATENCY)))
-_FILTER = rf"^cluster\..*\.({_WANTED}|grpc\..*\.[1-9]\d?)$"
+_LOCAL = "|".join(re.escape(reply.statistic) for reply in LOCAL_REPLIES.values())
+_FILTER = rf"^cluster\..*\.({_WANTED}|grpc\..*\.[1-9]\d?)$|\.({_LOCAL})$"
 _TARGET = f"/stats?usedonly&format=json&histogram_buckets=detailed&filter={quote(_FILTER)}"
 _FAILOVER_PREFIX = re.compile(r"failover(?:-target~\d+|(?P<tcp_target>-[0-9a-f]{8}))?~")
 """The prefixes that `envoy.upstreams` puts before the name of a target."""
@@ -103,7 +110,7 @@ def _connect(secret: str) -> socket.socket:
 
 
 def parse_statistics(
-    body: bytes, called: Mapping[str, CalledCluster] | None
+    body: bytes, called: Mapping[str, CalledCluster] | None, *, with_local_replies: bool = False
 ) -> list[ClusterSample]:
     """Returns the samples of the `called` clusters that have been used, or with None of all used ones.
 
@@ -124,7 +131,17 @@ def parse_statistics(
         samples.add_number(statistic.name, statistic.value)
         for histogram in statistic.histograms.details if statistic.histograms else ():
             samples.add_histogram(histogram)
-    return list(samples.by_key.values())
+    return [*samples.by_key.values(), *(_local_replies(statistics) if with_local_replies else ())]
+
+
+def _local_replies(statistics: list[_Statistic]) -> Iterator[ClusterSample]:
+    """Yields a sample for each kind of response that the proxy sends itself, summed over listeners."""
+    own = [row for row in statistics if not row.name.startswith("cluster.")]
+    for name, reply in LOCAL_REPLIES.items():
+        total = sum(row.value for row in own if row.name.endswith(f".{reply.statistic}"))
+        yield ClusterSample(
+            f"local~{name}", Callee(local_reply=name), "http", counters={reply.counter: total}
+        )
 
 
 class _Samples:
