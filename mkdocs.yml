@@ -108,6 +108,7 @@ nav:
           - Configure proxies: how-to/proxy-settings.md
           - Use the transparent proxy: how-to/transparent-proxy.md
           - Find out why a call fails: how-to/mesh-why.md
+          - Find out why a published site fails: how-to/troubleshoot-the-edge.md
       - Integrate:
           - Nomad: how-to/nomad.md
           - Vault: how-to/vault.md

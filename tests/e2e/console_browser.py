@@ -30,6 +30,7 @@ SCREENS = {
     "what-if": ("what-if?datacenter=frankfurt", "Nowhere to go"),
     "services": ("services", "storefront"),
     "service": ("services?service=payments", "Denied"),
+    "edge": ("edge", "Nothing is published"),
     "topology": ("traffic", "Lines are the configured upstreams"),
     "nodes": ("nodes", "frankfurt-app2"),
     "node": ("nodes?node=frankfurt-app2", "the index is being rebuilt"),

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as intention
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.mesh.config_entries.endpoints import config_entries
+from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
@@ -55,7 +56,12 @@ class Datacenter(ServerInMemory):
         )
         context: Any = self
         self.table = EndpointTable(
-            [*self.table, *config_entries(context).endpoints, *intentions(context).endpoints]
+            [
+                *self.table,
+                *config_entries(context).endpoints,
+                *intentions(context).endpoints,
+                *edge_inspection(context).endpoints,
+            ]
         )
         request = connect.CARequest(
             op=connect.CA_SET_CONFIG, config=connect.CAConfiguration(CLUSTER)

@@ -39,6 +39,7 @@ from proconsul.mesh.edge.acme.routine import acme_certificates
 from proconsul.mesh.edge.statuses import gateway_statuses
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
+from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.endpoints import peering
@@ -136,6 +137,7 @@ def _core_subsystems(
         intentions(context),
         acme_certificates(context),
         live_traffic(context, network.gossip.lan),
+        edge_inspection(context),
         catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),
         branch_lookups(context),

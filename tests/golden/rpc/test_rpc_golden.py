@@ -54,6 +54,7 @@ ELSEWHERE = {
     "Internal.NearestDatacenters",
     "Internal.RoundTrips",
     "Catalog.BranchLookup",
+    "Edge.Describe",
     "Traffic.Rates",
     "Traffic.Report",
     "Traffic.Samples",

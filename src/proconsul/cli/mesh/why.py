@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.reports import decode_report, two_ends
-from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, parse, string_flag, strings_flag
+from proconsul.client import Client
+from proconsul.client.model import Model
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
@@ -19,6 +21,7 @@ _VERDICTS = {
     "depends": (3, "It depends on the call whether it works."),
 }
 """The exit status and the sentence for each verdict."""
+_PLACE_FLAGS = ("upstream-datacenter", "peer", "source-peer")
 _ROLES = {
     "skipped": " (calls fail over to a later path)",
     "drained": " (drained, so calls take another path)",
@@ -28,42 +31,39 @@ _ROLES = {
 
 
 @command(
-    string_flag("datacenter", "Datacenter of the source. Default: the agent's own."),
+    string_flag("datacenter", "Datacenter of the source. Default: the agent's own, and for a URL all."),
     string_flag("upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."),
     string_flag("peer", "The destination is a service of this cluster peer."),
     string_flag("source-peer", "The source is a service of this cluster peer."),
+    string_flag("method", "For a URL: the method of the request. Default: GET."),
+    strings_flag("header", 'For a URL: a header of the request, as "Name: value". It may be repeated.'),
+    string_flag("gateway", "For a URL: the only API gateway to consider."),
     string_flag("format", "Output format: pretty or json.", "pretty"),
     bool_flag("json", "Print the report as JSON, like -format json."),
     *CLIENT_FLAGS,
-    usage="[options] SOURCE DESTINATION",
+    usage="[options] SOURCE DESTINATION | URL",
     failed=2,
 )
 def explain(parsed: Parsed) -> int:
-    """Shows hop by hop how a call from a service or an ingress gateway would travel, where
+    """Shows hop by hop how a call from a service or a gateway would travel, where
     it would fail, and what to do about it. It makes TLS handshakes, but no call. It
     also reads how many real calls fail, as counted by the source's proxies. The exit
     status is 0 without a fault, 1 if calls fail, 2 if that is not known, and 3 if it
     depends on the call. The destination is written like an upstream of "services add".
+    With a URL, it begins at the API gateway: its listener, certificate and route.
 
     $ proconsul mesh why web api
     $ proconsul mesh why web ledger.bank.peer
     $ proconsul mesh why -datacenter dc2 -json web api
     $ proconsul mesh why -source-peer acme web api
+    $ proconsul mesh why -method POST https://shop.example.com/cart
     """
-    source, destination = two_ends(parsed, "services")
+    is_url = bool(parsed.args) and "://" in parsed.args[0]
+    request = _ask_about_url(parsed) if is_url else _ask_about_call(parsed)
     if parsed["format"] not in {"pretty", "json"}:
         raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
-    if sum(bool(parsed[flag]) for flag in ("upstream-datacenter", "peer", "source-peer")) > 1:
-        raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
     with error_prefix("Error explaining the call"):
-        client = connect(parsed)
-        document = client.mesh.why(
-            source=source,
-            destination=destination,
-            upstream_dc=parsed["upstream-datacenter"] or None,
-            peer=parsed["peer"] or None,
-            source_peer=parsed["source-peer"] or None,
-        ).raw
+        document = request(connect(parsed)).raw
         report = decode_report(document, Report)
     if parsed["json"] or parsed["format"] == "json":
         out(json.dumps(document, indent=4))
@@ -72,9 +72,42 @@ def explain(parsed: Parsed) -> int:
     return _VERDICTS[report.verdict][0]
 
 
+def _ask_about_call(parsed: Parsed) -> Callable[[Client], Model]:
+    source, destination = two_ends(parsed, "services")
+    if sum(bool(parsed[flag]) for flag in _PLACE_FLAGS) > 1:
+        raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
+    if parsed["method"] or parsed["header"] or parsed["gateway"]:
+        raise UsageError("-method, -header and -gateway need a URL instead of two services")
+    return lambda client: client.mesh.why(
+        source=source,
+        destination=destination,
+        upstream_dc=parsed["upstream-datacenter"] or None,
+        peer=parsed["peer"] or None,
+        source_peer=parsed["source-peer"] or None,
+    )
+
+
+def _ask_about_url(parsed: Parsed) -> Callable[[Client], Model]:
+    url, *rest = parsed.args
+    trailing = parse(parsed.flags, rest)
+    headers = [*parsed["header"], *trailing["header"]]
+    parsed.given.update(trailing.given)
+    if trailing.args or any(parsed[flag] for flag in _PLACE_FLAGS):
+        raise UsageError("Give one URL, without -upstream-datacenter, -peer and -source-peer")
+    return lambda client: client.mesh.why_url(
+        url=url, method=parsed["method"] or None, header=headers, gateway=parsed["gateway"] or None
+    )
+
+
+def explain_url(client: Client, url: str, *, gateway: str = "") -> Report:
+    """Returns the report on a GET request for a URL. Raises `ApiError`."""
+    return decode_report(client.mesh.why_url(url=url, gateway=gateway or None).raw, Report)
+
+
 def render(report: Report) -> Iterator[str]:
     """Yields the lines of the report in its readable form."""
-    yield f"From {report.source} in {report.datacenter} to {report.destination}"
+    source = f"{report.source} in {report.datacenter}" if report.source else "a client"
+    yield f"From {source} to {report.destination}"
     yield from render_paths(report)
 
 

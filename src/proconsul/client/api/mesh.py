@@ -59,6 +59,51 @@ class MeshOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def edge(self, *, dc: str | None = None) -> ApiCall[models.EdgeReport]:
+        """Reports on the API gateways of all datacenters, or of the one that `dc` names.
+
+        Its guide describes the response.
+
+        Permissions: service:read on all services, node:read on all nodes.
+        """
+        return ApiCall(
+            "GET", "/v1/internal/mesh/edge", query={"dc": dc or None}, returns="EdgeReport"
+        )
+
+    @operation
+    def why_url(
+        self,
+        *,
+        url: str,
+        method: str | None = None,
+        header: Sequence[str] | None = None,
+        gateway: str | None = None,
+        dc: str | None = None,
+    ) -> ApiCall[models.CallExplanation]:
+        """Explains how a request travels through an API gateway, or why it fails.
+
+        Its guide describes the response.
+
+        Args:
+            url: The URL that a client requests
+            method: The method of that request, by default GET
+            header: One of its headers, as `Name: value`
+            gateway: The only gateway to consider
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/mesh/why-url",
+            query={
+                "url": url,
+                "method": method or None,
+                "header": header,
+                "gateway": gateway or None,
+                "dc": dc or None,
+            },
+            returns="CallExplanation",
+        )
+
+    @operation
     def traffic(
         self, *, service: str | None = None, datacenter: str | None = None
     ) -> ApiCall[models.TrafficReport]:

@@ -30,27 +30,6 @@ class AutopilotRow(Model):
     min_quorum: int = json_field("MinQuorum")
 
 
-class CallExplanation(Model):
-    """An object of `federation.test` and other operations."""
-
-    source: str = json_field("Source")
-    destination: str = json_field("Destination")
-    datacenter: str = json_field("Datacenter")
-    verdict: str = json_field("Verdict")
-    problem: models.Hop | None = json_field("Problem")
-    paths: list[models.CallPath] = json_field("Paths")
-    caveat: str = json_field("Caveat")
-
-
-class CallPath(Model):
-    """An object of `federation.test` and other operations."""
-
-    target: str = json_field("Target")
-    verdict: str = json_field("Verdict")
-    hops: list[models.Hop] = json_field("Hops")
-    role: str = json_field("Role")
-
-
 class CallTarget(Model):
     """An object of `federation.calls`."""
 
@@ -425,19 +404,6 @@ class HealthRow(Model):
     last_term: int = json_field("LastTerm")
     last_index: int = json_field("LastIndex")
     stable_since: str | None = json_field("StableSince")
-
-
-class Hop(Model):
-    """An object of `federation.test` and other operations."""
-
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    verdict: str = json_field("Verdict")
-    reason: str = json_field("Reason")
-    cause: str = json_field("Cause")
-    remedy: str = json_field("Remedy")
-    details: list[str] = json_field("Details")
-    suspects: list[str] = json_field("Suspects")
 
 
 class Impact(Model):

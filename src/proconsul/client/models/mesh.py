@@ -33,6 +33,27 @@ class CAConfigurationUpdate(Model):
     modify_index: int = json_field("ModifyIndex")
 
 
+class CallExplanation(Model):
+    """An object of `federation.test` and other operations."""
+
+    source: str = json_field("Source")
+    destination: str = json_field("Destination")
+    datacenter: str = json_field("Datacenter")
+    verdict: str = json_field("Verdict")
+    problem: models.Hop | None = json_field("Problem")
+    paths: list[models.CallPath] = json_field("Paths")
+    caveat: str = json_field("Caveat")
+
+
+class CallPath(Model):
+    """An object of `federation.test` and other operations."""
+
+    target: str = json_field("Target")
+    verdict: str = json_field("Verdict")
+    hops: list[models.Hop] = json_field("Hops")
+    role: str = json_field("Role")
+
+
 class CompiledDiscoveryChain(Model):
     """An object of `mesh.discovery_chain` and other operations."""
 
@@ -50,6 +71,15 @@ class CompiledDiscoveryChain(Model):
     envoy_extensions: list[models.EnvoyExtension] = json_field("EnvoyExtensions")
     auto_virtual_ips: list[str] = json_field("AutoVirtualIPs")
     manual_virtual_ips: list[str] = json_field("ManualVirtualIPs")
+
+
+class ConditionSummary(Model):
+    """An object of `mesh.edge`."""
+
+    type: str = json_field("Type")
+    reason: str = json_field("Reason")
+    parent: str = json_field("Parent")
+    is_met: bool = json_field("IsMet")
 
 
 class DiscoveryChainOverrides(Model):
@@ -130,6 +160,63 @@ class DiscoveryTarget(Model):
     transparent_proxy: models.TransparentProxyConfig | None = json_field("TransparentProxy")
 
 
+class EdgeProblem(Model):
+    """An object of `mesh.edge`."""
+
+    datacenter: str = json_field("Datacenter")
+    cause: str = json_field("Cause")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    severity: str = json_field("Severity")
+
+
+class EdgeReport(Model):
+    """An object of `mesh.edge`."""
+
+    gateways: list[models.GatewaySummary] = json_field("Gateways")
+    routes: list[models.RouteSummary] = json_field("Routes")
+    certificates: list[models.PublicCertificate] = json_field("Certificates")
+    problems: list[models.EdgeProblem] = json_field("Problems")
+    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+
+
+class GatewaySummary(Model):
+    """An object of `mesh.edge`."""
+
+    name: str = json_field("Name")
+    datacenter: str = json_field("Datacenter")
+    instances: int = json_field("Instances")
+    healthy: int = json_field("Healthy")
+    listeners: list[models.ListenerSummary] = json_field("Listeners")
+
+
+class Hop(Model):
+    """An object of `federation.test` and other operations."""
+
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    verdict: str = json_field("Verdict")
+    reason: str = json_field("Reason")
+    cause: str = json_field("Cause")
+    remedy: str = json_field("Remedy")
+    details: list[str] = json_field("Details")
+    suspects: list[str] = json_field("Suspects")
+
+
+class ListenerSummary(Model):
+    """An object of `mesh.edge`."""
+
+    name: str = json_field("Name")
+    port: int = json_field("Port")
+    scheme: str = json_field("Scheme")
+    hosts: list[str] = json_field("Hosts")
+    routes: list[str] = json_field("Routes")
+    certificates: list[str] = json_field("Certificates")
+    backends: list[str] = json_field("Backends")
+
+
 class ManualVIPsRequest(Model):
     """An object of `mesh.assign_virtual_ips`."""
 
@@ -155,6 +242,7 @@ class MeasuredCall(Model):
     p50: float | None = json_field("P50")
     p95: float | None = json_field("P95")
     p99: float | None = json_field("P99")
+    local_reply: str = json_field("LocalReply")
 
 
 class MeasuredService(Model):
@@ -162,6 +250,28 @@ class MeasuredService(Model):
 
     service: str = json_field("Service")
     datacenter: str = json_field("Datacenter")
+
+
+class PublicCertificate(Model):
+    """An object of `mesh.edge`."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    hosts: list[str] = json_field("Hosts")
+    issuer: str = json_field("Issuer")
+    valid_from: int = json_field("ValidFrom")
+    valid_until: int = json_field("ValidUntil")
+    renews_itself: bool = json_field("RenewsItself")
+
+
+class RouteSummary(Model):
+    """An object of `mesh.edge`."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    hosts: list[str] = json_field("Hosts")
+    backends: list[str] = json_field("Backends")
+    conditions: list[models.ConditionSummary] = json_field("Conditions")
 
 
 class TrafficReport(Model):

@@ -53,18 +53,19 @@ async def explain(
             paths=(),
         )
     facts.call = call
-    report = await _diagnose_and_measure(facts, token, rpc)
+    report = await diagnose_and_measure(facts, token, rpc)
     may_be_indirect = by_any_upstream or call.destination != given.destination
     if not (may_be_indirect and report.problem and report.problem.has_cause(callers.NO_UPSTREAM)):
         return report
     facts.call = call._replace(upstream_datacenter="", upstream_peer="")
-    indirect = await _diagnose_and_measure(facts, token, rpc)
+    indirect = await diagnose_and_measure(facts, token, rpc)
     facts.call = call
     place = place_of(call.upstream_datacenter, call.upstream_peer)
     return indirect if any(path.target.endswith(place) for path in indirect.paths) else report
 
 
-async def _diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Report:
+async def diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Report:
+    """Returns the report on `facts.call`, whose names are taken as they are."""
     facts.can_measure = False
     report = await collect(diagnose, facts, token, rpc)
     facts.can_measure = bool(facts.home)

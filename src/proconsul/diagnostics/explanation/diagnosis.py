@@ -81,13 +81,16 @@ class _Leg(NamedTuple):
         return None
 
 
-def diagnose(facts: Facts) -> Report:
-    """Returns the report. It is final if no request was added to `facts.missing`."""
+def diagnose(facts: Facts, known: Sequence[Entrance] = ()) -> Report:
+    """Returns the report. It is final if no request was added to `facts.missing`.
+
+    If the entrances are `known`, the source is not evaluated.
+    """
     call = facts.call
     paths: list[Path] = []
     verdicts = []
     problems: list[Hop] = []
-    for branch in _limited(facts, entrances(facts)):
+    for branch in _limited(facts, known or entrances(facts)):
         verdict, own = _follow(facts, branch)
         verdicts.append(verdict)
         paths += own

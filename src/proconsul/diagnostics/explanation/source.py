@@ -1,4 +1,4 @@
-"""Finds where a call enters the mesh: at an upstream of a sidecar, or a listener of an ingress gateway."""
+"""Finds where a call enters the mesh: at an upstream of a sidecar, or a listener of a gateway."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from proconsul.diagnostics.explanation.peers import hops_from_peer
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
-from proconsul.domain.diagnosis.causes import callers, calls, intentions
+from proconsul.domain.diagnosis.causes import callers, calls, edge, intentions
+from proconsul.domain.diagnosis.edge_summary import EdgeQuery
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.local_listeners import ALIASES
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
@@ -60,6 +61,8 @@ def entrances(facts: Facts) -> list[Entrance]:
     rows = [*(proxies.response.nodes or ()), *(plain.response.nodes or ())]
     if gateways := [row for row in rows if row.service.kind == catalog.INGRESS_GATEWAY]:
         return [_of_ingress(facts, hop, gateways)]
+    if gateways := [row for row in rows if row.service.kind == catalog.API_GATEWAY]:
+        return [_of_api_gateway(facts, hop, gateways)]
     sidecars = [
         row for row in proxies.response.nodes or () if row.service.kind == catalog.CONNECT_PROXY
     ]
@@ -217,7 +220,36 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
         for link in links[:DETAILS_MAX]
     )
     hop = hop.works(f"The ingress gateway accepts the call on {shortened(ports)}.")
-    hop = _running(facts, hop, gateways)
+    return gateway_entrance(_running(facts, hop, gateways))
+
+
+def _of_api_gateway(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
+    call = facts.call
+    if peer := call.upstream_peer:
+        reason = "A route of an API gateway cannot name a peer."
+        return Entrance(hop.fails(callers.NO_PEER_UPSTREAM.found(reason, peer=peer)))
+    found = facts.get(methods.EDGE_DESCRIBE, EdgeQuery(datacenter=hop.datacenter))
+    if found.error:
+        return Entrance(found.unknown_hop(hop))
+    ports = [
+        f"port {listener.port}"
+        for gateway in found.response.gateways
+        for listener in gateway.listeners
+        if go_lower(gateway.name) == go_lower(call.source)
+        and go_lower(call.destination) in map(go_lower, listener.backends)
+        and call.upstream_port in {"", str(listener.port)}
+    ]
+    if not ports:
+        reason = f"No route on an open listener of the API gateway leads to {call.destination}."
+        return Entrance(hop.fails(edge.NO_ROUTE.found(reason)))
+    hop = hop.works(
+        f"The API gateway takes calls for {call.destination} on {shortened(', '.join(ports))}."
+    )
+    return gateway_entrance(_running(facts, hop, gateways))
+
+
+def gateway_entrance(hop: Hop) -> Entrance:
+    """Returns the entrance of an ingress or API gateway, which overrides nothing in the chain."""
     return Entrance(hop, overrides_of(catalog.Upstream(), hop.datacenter, ""))
 
 

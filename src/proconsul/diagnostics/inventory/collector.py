@@ -22,6 +22,8 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
+from proconsul.domain.catalog.types import API_GATEWAY
+from proconsul.domain.diagnosis.edge_summary import EdgeQuery
 from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Roles
@@ -100,6 +102,8 @@ async def collect(
             found.ranking = found.ranking[:DATACENTERS_MAX]
             found.next_hops = {to: hops[: RELAYS_MAX + 1] for to, hops in found.next_hops.items()}
         await compute(found.fill, instances, entries, queries or (), intentions)
+        if API_GATEWAY in found.kinds:
+            found.published = await _published(client, name)
         return found
 
     maps = await client.call(methods.COORDINATE_LIST_DATACENTERS, Empty())
@@ -122,6 +126,14 @@ async def _mesh_settings(client: InventoryClient, datacenter: str) -> _MeshSetti
     if listed.branches:
         roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles
     return _MeshSettings(entries, listed.intentions or (), roles)
+
+
+async def _published(client: InventoryClient, datacenter: str) -> list[tuple[str, str]]:
+    """Asks the servers, because the entries of routes need `mesh:read`."""
+    query = EdgeQuery(datacenter=datacenter)
+    summary = await client.optional("routes of API gateways", methods.EDGE_DESCRIBE, query)
+    running = [row for row in (summary.gateways if summary else ()) if row.instances]
+    return [(gateway.name, backend) for gateway in running for backend in gateway.backends]
 
 
 async def _add_routes(

@@ -50,6 +50,8 @@ class DatacenterFacts:
     kinds: dict[str, InstanceList] = field(default_factory=dict)
     gateways: InstanceList = field(default_factory=list)
     """The mesh gateways, healthy or not, each with at most one warning and one critical check."""
+    published: Sequence[tuple[str, str]] = ()
+    """Each API gateway that runs here, with each of its backends."""
     failed_servers: set[str] = field(default_factory=set)
     """The nodes of the `consul` service that gossip has declared failed."""
     entries: dict[tuple[str, str], ConfigEntry] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Finds the routes that begin in a datacenter: upstreams, listeners of ingress gateways, prepared queries.
+"""Finds the routes that begin in a datacenter: upstreams, listeners of gateways, prepared queries.
 
 A route says where calls may go. `situation` decides which of these places they reach. There is no I/O here.
 """
@@ -84,7 +84,7 @@ def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
 
 
 def source_of(proxy: catalog.CheckServiceNode) -> str:
-    """Returns the name under which a sidecar or an ingress gateway calls."""
+    """Returns the name under which a sidecar or a gateway calls."""
     return proxy.service.proxy.destination_service_name or proxy.service.service
 
 
@@ -97,7 +97,7 @@ class Routes:
         self.gaps: list[DatacenterFinding] = []
 
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
-        """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
+        """Returns the routes of all sidecars, ingress and API gateways. Equal upstreams share one."""
         callers: dict[Wanted, InstanceList] = {}
         implicit = cache(partial(self._implicit_upstreams, origin))
         for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
@@ -123,6 +123,9 @@ class Routes:
                     upstream.destination_peer or "",
                 )
                 callers.setdefault(wanted, []).append(row)
+        for gateway, backend in origin.published:
+            rows = origin.instances(gateway, connect=False)
+            callers.setdefault(Wanted(backend, origin.name), []).extend(rows)
         routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
         return self._of_ingress(origin) + routes
 

@@ -79,10 +79,10 @@ LOCAL_REPLIES = {
         "http_local_rate_limit.enforced", "upstream_rq_4xx", "429, rate limit"
     ),
     "redirect": LocalReply("rq_redirect", "upstream_rq_3xx", "redirect"),
-    "no-backend": LocalReply("no_cluster", "upstream_rq_5xx", "5xx, no backend"),
-    "fixed": LocalReply("rq_direct_response", "upstream_rq_2xx", "fixed response"),
+    "no-cluster": LocalReply("no_cluster", "upstream_rq_5xx", "503, backend not loaded"),
+    "bad-route": LocalReply("rq_direct_response", "upstream_rq_5xx", "500, invalid route"),
 }
-"""The keys are part of the JSON output. Envoy does not count the status of a fixed response."""
+"""The keys are part of the JSON output."""
 
 
 class Callee(Struct, frozen=True, array_like=True):

@@ -15,6 +15,7 @@ from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
 from proconsul.host import texts
+from proconsul.host.status.edge import edge_rows
 from proconsul.host.status.instances import instance_rows
 from proconsul.host.status.links import awaited_server, link_rows
 from proconsul.host.status.observations import (
@@ -43,6 +44,7 @@ def diagnose(observed: MachineObservations) -> list[StatusRow]:
         *instance_rows(observed),
         *link_rows(machine, observed.links),
         *upstream_rows(observed),
+        *edge_rows(machine, observed.edge),
         _snapshot_row(observed),
     ]
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
+from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.federation.status.reports import ProbeSummary
@@ -137,5 +138,7 @@ class MachineObservations:
     registrations: ObservedRegistrations | Unobserved
     links: ObservedLinks | Unobserved
     services: Sequence[ObservedService] = ()
+    edge: EdgeReport | Unobserved | None = None
+    """None if API gateways do not concern this machine."""
     snapshots: Overview | list[Path] | Unobserved | None = None
     """None without a schedule. While the servers cannot report, it has the local files, the newest last."""

@@ -12,6 +12,9 @@ import msgspec
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client, models
 from proconsul.client.model import Model
+from http import HTTPStatus
+from proconsul.domain.catalog.types import API_GATEWAY
+from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.base import prepared
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
@@ -63,8 +66,10 @@ def observe(machine: Installed) -> MachineObservations:
         )
     links = _attempt(observer.links)
     cut = cut_datacenters(links, local.datacenter)
+    registrations = _attempt(observer.registrations)
     return known(
-        registrations=_attempt(observer.registrations),
+        registrations=registrations,
+        edge=_attempt(partial(observer.edge, registrations, links)),
         links=links,
         services=[observer.service(service, cut) for service in added],
         snapshots=_attempt(observer.servers) if machine.config.snapshot_agent.enabled else None,
@@ -126,6 +131,29 @@ class _AgentObserver:
     def servers(self) -> Overview:
         client = self._machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
         return to_report(client.federation.servers(), Overview)
+
+    def edge(
+        self, registrations: ObservedRegistrations | Unobserved, links: ObservedLinks | Unobserved
+    ) -> EdgeReport | None:
+        """The primary's servers report on all datacenters. Other servers and gateways report on theirs."""
+        if isinstance(registrations, Unobserved):  # Its row has the error.
+            return None
+        config = self._machine.config
+        if not (config.server or any(row.kind == API_GATEWAY for row in registrations.services.values())):
+            return None
+        status = None if isinstance(links, Unobserved) else links.probes
+        is_primary = isinstance(status, FederationStatus) and any(
+            row.local and row.primary for row in status.datacenters
+        )
+        try:
+            response = self._reader(LINKS_S).mesh.edge(dc=None if is_primary else config.datacenter)
+        except ApiError as error:
+            if error.status == HTTPStatus.NOT_FOUND:  # An older agent still runs.
+                return None
+            raise
+        report = to_report(response, EdgeReport)
+        is_relevant = is_primary or report.gaps or any(row.instances for row in report.gateways)
+        return report if is_relevant else None
 
     def links(self) -> ObservedLinks:
         if self._machine.config.server:

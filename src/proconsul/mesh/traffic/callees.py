@@ -12,7 +12,10 @@ from urllib.parse import unquote
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 
+from proconsul.domain.mesh.edge.binding import CheckedRoute, Referents, bind_checked
+from proconsul.domain.mesh.edge.ports import listeners_by_port, redirect_table
 from proconsul.domain.mesh.traffic import Callee, CallProtocol
+from proconsul.mesh.envoy.edge.gateway import APIGatewaySnapshot
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.ingress_gateway import IngressGatewaySnapshot
 from proconsul.mesh.envoy.names import target_cluster
@@ -28,7 +31,7 @@ def called_clusters(snapshot: object) -> dict[str, CalledCluster] | None:
     """Returns the clusters by the names of their statistics, or None for a gateway that only forwards."""
     clusters: dict[str, CalledCluster] = {}
     match snapshot:
-        case IngressGatewaySnapshot():
+        case IngressGatewaySnapshot() | APIGatewaySnapshot():
             upstreams = list(snapshot.upstreams.values())
         case SidecarSnapshot():
             upstreams = [upstream for _, upstream in snapshot.upstreams]
@@ -48,6 +51,17 @@ def called_clusters(snapshot: object) -> dict[str, CalledCluster] | None:
             for name in _names(upstream, key):
                 clusters[name.replace(":", "_")] = CalledCluster(callee, protocol, zones)
     return clusters
+
+
+def redirecting_ports(snapshot: object) -> set[int] | None:
+    """Returns the ports on which an API gateway redirects some host, or None for any other proxy."""
+    if not isinstance(snapshot, APIGatewaySnapshot):
+        return None
+    # Only their hosts matter, so the routes are not validated again.
+    routes = (CheckedRoute(route, None, frozenset(), frozenset()) for route in snapshot.routes)
+    certificates = {(entry.KIND, entry.name) for entry, _ in snapshot.certificates}
+    ports = listeners_by_port(bind_checked(snapshot.entry, routes, Referents({}, certificates)))
+    return {port for port in ports if any(redirect_table(ports, port, snapshot.policy).values())}
 
 
 def _callee(upstream: ResolvedUpstream, key: str) -> Callee:

@@ -11,7 +11,7 @@ import msgspec
 
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.traffic import ProxySample
-from proconsul.mesh.traffic.callees import called_clusters
+from proconsul.mesh.traffic.callees import called_clusters, redirecting_ports
 from proconsul.mesh.traffic.statistics import fetch_statistics, parse_statistics
 from proconsul.runtime.workers import compute
 
@@ -56,4 +56,5 @@ class EnvoyReader:
 
 
 def _encode(body: bytes, snapshot: object) -> bytes:
-    return msgspec.msgpack.encode(parse_statistics(body, called_clusters(snapshot)))
+    samples = parse_statistics(body, called_clusters(snapshot), redirecting_ports(snapshot))
+    return msgspec.msgpack.encode(samples)

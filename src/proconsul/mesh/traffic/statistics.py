@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, NamedTuple, get_args
 from urllib.parse import quote
 
@@ -38,6 +38,8 @@ _ZONE = re.compile(r"zone\.[^.]+\.(.+)\.(\w+)")
 _GRPC_STATUS = re.compile(r"grpc\..+\.([1-9]\d?)")
 _GRPC_SERVER_ERRORS = frozenset({"2", "4", "12", "13", "14", "15"})
 """UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS, as in OpenTelemetry."""
+_NOT_FOR_CLIENTS = re.compile(r"cluster\.|http\.(?!ingress_upstream_)")
+"""It excludes the listeners for health checks and metrics from the responses of a gateway."""
 _CONNECTIONS = re.compile(r"cluster\.(.+)\.upstream_cx_(?:total|none_healthy)")
 
 
@@ -110,11 +112,13 @@ def _connect(secret: str) -> socket.socket:
 
 
 def parse_statistics(
-    body: bytes, called: Mapping[str, CalledCluster] | None, *, with_local_replies: bool = False
+    body: bytes,
+    called: Mapping[str, CalledCluster] | None,
+    redirecting: Iterable[int] | None = None,
 ) -> list[ClusterSample]:
     """Returns the samples of the `called` clusters that have been used, or with None of all used ones.
 
-    Raises `ValueError`.
+    An API gateway has `redirecting` ports, and gets samples of its own responses. Raises `ValueError`.
     """
     try:
         statistics = msgspec.json.decode(body, type=prepared(_Document)).stats
@@ -131,14 +135,22 @@ def parse_statistics(
         samples.add_number(statistic.name, statistic.value)
         for histogram in statistic.histograms.details if statistic.histograms else ():
             samples.add_histogram(histogram)
-    return [*samples.by_key.values(), *(_local_replies(statistics) if with_local_replies else ())]
+    local = () if redirecting is None else _local_replies(statistics, redirecting)
+    return [*samples.by_key.values(), *local]
 
 
-def _local_replies(statistics: list[_Statistic]) -> Iterator[ClusterSample]:
+def _local_replies(
+    statistics: list[_Statistic], redirecting: Iterable[int]
+) -> Iterator[ClusterSample]:
     """Yields a sample for each kind of response that the proxy sends itself, summed over listeners."""
-    own = [row for row in statistics if not row.name.startswith("cluster.")]
+    own = {row.name: row.value for row in statistics if not _NOT_FOR_CLIENTS.match(row.name)}
+    for (
+        port
+    ) in redirecting:  # Envoy never raises `rq_redirect`, and counts a direct response instead.
+        prefix = f"http.ingress_upstream_{port}"
+        own[f"{prefix}.rq_redirect"] = own.pop(f"{prefix}.rq_direct_response", 0)
     for name, reply in LOCAL_REPLIES.items():
-        total = sum(row.value for row in own if row.name.endswith(f".{reply.statistic}"))
+        total = sum(value for key, value in own.items() if key.endswith(f".{reply.statistic}"))
         yield ClusterSample(
             f"local~{name}", Callee(local_reply=name), "http", counters={reply.counter: total}
         )

@@ -8,6 +8,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.diagnosis.edge_summary import EdgeQuery, EdgeSummary
 from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.mesh import requests as mr
@@ -47,6 +48,9 @@ INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
 INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips,
     branch=BranchAccess("Learns the round-trip times from there to the other datacenters."))
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
+
+EDGE_DESCRIBE = Method("Edge.Describe", EdgeQuery, EdgeSummary,
+    capability=Capability.EDGE, is_synchronous=False)
 
 TRAFFIC_RATES = Method("Traffic.Rates", traffic.TrafficRequest, traffic.DatacenterTraffic,
     is_synchronous=False)

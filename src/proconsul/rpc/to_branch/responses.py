@@ -15,6 +15,7 @@ from proconsul.domain import error_decoder, errors
 from proconsul.domain.base import SelfMarshalled, decode, encode
 from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.catalog import types as c
+from proconsul.domain.diagnosis.edge_summary import EdgeSummary
 from proconsul.domain.operator.types import Usage
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
@@ -116,6 +117,8 @@ def _confined(method: Method, request: Any, response: Any, branch: str) -> Any:
         response = _executed(request, response, branch)
     if isinstance(response, Usage) and set(response.usage or ()) - {branch}:
         raise WireError("it has the figures of another datacenter")
+    if isinstance(response, EdgeSummary):
+        return EdgeSummary()  # A branch has no edge, and could claim any host or fault.
     if not getattr(request, "peer_name", None):
         for node in _nodes(response):
             if not _is_own(node, branch):

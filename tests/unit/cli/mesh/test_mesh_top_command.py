@@ -9,8 +9,10 @@ import pytest
 
 from proconsul.cli.main import main
 from proconsul.cli.mesh import top
+from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError
 from proconsul.diagnostics.traffic.report import MeasuredService, TrafficReport
+from proconsul.domain.mesh.traffic import MeasuredCall
 
 CALL = {
     "Source": "web", "SourceDatacenter": "dc1", "Destination": "db", "DestinationDatacenter": "",
@@ -64,3 +66,9 @@ def test_the_scrape_configuration_has_the_connection_but_not_the_token(
 def test_a_mistyped_service_does_not_look_idle(service: str, is_doubted: bool) -> None:
     idle = TrafficReport(6, [], [MeasuredService("api", "dc1")], [])
     assert ("check the name" in top.render(idle, service)) == is_doubted
+
+
+def test_a_response_of_the_gateway_itself_is_shown_with_its_status() -> None:
+    call = decode_report({**CALL, "LocalReply": "rate-limit"}, MeasuredCall)
+    report = TrafficReport(2, [call], [MeasuredService("web", "dc1")], [])
+    assert "itself (429, rate limit)" in top.render(report)

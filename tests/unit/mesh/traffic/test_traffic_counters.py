@@ -148,3 +148,21 @@ def test_callees_keep_their_dots_and_their_case_and_include_peers() -> None:
         Callee("v1.Api", "dc1"),
         Callee("v1.Api", peer="bank"),
     }
+
+
+def test_the_own_responses_of_an_api_gateway_count_by_their_reason() -> None:
+    values = {
+        "cluster.local_agent.upstream_rq_total": 1,
+        "http.envoy_ready.rq_direct_response": 100,
+        "http.ingress_upstream_80.rq_direct_response": 7,
+        "http.ingress_upstream_443.rq_direct_response": 5,
+        "http.ingress_upstream_80.no_route": 1,
+        "http.ingress_upstream_443.no_route": 2,
+    }
+    body = json.dumps(
+        {"stats": [{"name": name, "value": n} for name, n in values.items()]}
+    ).encode()
+    calls = count_calls([], parse_statistics(body, {}, redirecting=[80]))
+    found = {callee.local_reply: (row.calls, row.errors, row.rejected) for callee, _, row in calls}
+    assert found == {"redirect": (7, 0, 0), "bad-route": (5, 5, 0), "no-route": (3, 0, 3)}
+    assert parse_statistics(body, {}) == []

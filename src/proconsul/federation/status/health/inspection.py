@@ -25,6 +25,7 @@ from proconsul.federation.status.health.signer import signer_faults
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
 from proconsul.federation.status.summary import out_of_sync
 from proconsul.mesh.ca.authority import CertificateAuthority
+from proconsul.mesh.edge.inspection.endpoints import edge_warnings
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.scope import gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
@@ -79,6 +80,8 @@ class Inspector:
             found += (*self._authorities(), *signer, *replication, *machines)
             gateways = context.store.catalog.mesh_gateways().value
             found += GatewayGroup(context.datacenter, gateways).maintenance
+            if not is_quiet:  # the console has a screen for these
+                found += await edge_warnings(context)
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()

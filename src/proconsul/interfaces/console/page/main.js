@@ -14,6 +14,7 @@ import { answered, statePage } from "./parts/states.js";
 import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
+import { edge } from "./screens/edge.js";
 import { federation } from "./screens/federation.js";
 import { intentions } from "./screens/intentions.js";
 import { keys } from "./screens/keys.js";
@@ -48,7 +49,14 @@ const MENU = [
       { name: "timeline", label: "Timeline", view: timeline },
     ],
   },
-  { label: "Services", symbol: "service", screens: [{ name: "services", label: "Services", view: services }] },
+  {
+    label: "Services",
+    symbol: "service",
+    screens: [
+      { name: "services", label: "Services", view: services },
+      { name: "edge", label: "Edge", view: edge },
+    ],
+  },
   { label: "Traffic", symbol: "pulse", screens: [{ name: "traffic", label: "Traffic", view: traffic }] },
   {
     label: "Machines",

@@ -31,6 +31,8 @@ export interface MeasuredCall extends Measures {
   DestinationPeer?: string;
   /** Only Prometheus names a prepared query instead of its result. */
   IsQuery?: boolean;
+  /** Why an API gateway has responded itself. */
+  LocalReply?: string;
 }
 
 /** `Calls` has only the active calls of the callers in `Measured`. */

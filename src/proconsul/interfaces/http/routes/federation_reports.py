@@ -232,6 +232,40 @@ OPERATIONS = (
         example_query="source=web&destination=db",
     ),
     ApiOperation(
+        id="mesh.edge",
+        route="GET /v1/internal/mesh/edge",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.edge", "overview"),
+        cost=Cost.ROWS,
+        description=(
+            "Reports on the API gateways of all datacenters, or of the one that `dc` names. "
+            "[Its guide](../how-to/troubleshoot-the-edge.md#http) describes the response."
+        ),
+        needs=["service:read on all services", "node:read on all nodes"],
+        supports=Supports.DC,
+        returns=Deferred("proconsul.diagnostics.edge.report", "EdgeReport"),
+    ),
+    ApiOperation(
+        id="mesh.why_url",
+        route="GET /v1/internal/mesh/why-url",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.edge", "why"),
+        cost=Cost.ROWS,
+        description=(
+            "Explains how a request travels through an API gateway, or why it fails. "
+            "[Its guide](../how-to/troubleshoot-the-edge.md#http) describes the response."
+        ),
+        needs=[],
+        acl_note="The verdict is `unknown` unless the token may read all services and nodes.",
+        supports=Supports.DC,
+        parameters=[
+            QueryParameter("url", str, "The URL that a client requests", is_required=True),
+            QueryParameter("method", str, "The method of that request, by default GET"),
+            QueryParameter("header", list[str], "One of its headers, as `Name: value`"),
+            QueryParameter("gateway", str, "The only gateway to consider"),
+        ],
+        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        example_query="url=https://shop.example.com/cart",
+    ),
+    ApiOperation(
         id="mesh.traffic",
         route="GET /v1/internal/mesh/traffic",
         handler=Deferred("proconsul.interfaces.http.diagnostics.traffic", "rates"),

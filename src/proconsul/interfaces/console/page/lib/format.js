@@ -64,7 +64,7 @@ export function bytes(amount) {
 export function title(name) {
   const words = name
     .replaceAll("-", " ")
-    .replace(/\b(acl|alpn|ca|dns|jwt|rpc|sni|tcp|tls|wan)\b/g, (word) => word.toUpperCase());
+    .replace(/\b(acl|acme|alpn|api|ca|dns|http|jwt|rpc|sni|tcp|tls|wan)\b/g, (word) => word.toUpperCase());
   return words.charAt(0).toUpperCase() + words.slice(1);
 }
 

@@ -36,7 +36,7 @@ export class ServiceGraph {
     this.#answering = new Set(list.Datacenters.filter(({ Status }) => Status === "ok").map(({ Name }) => Name));
     this.#measured = new Set(report?.Measured.map(({ Service, Datacenter }) => this.#vertex(Service, Datacenter)));
     for (const call of calls) this.#addCall(call);
-    for (const call of report?.Calls ?? []) {
+    for (const call of report?.Calls.filter(({ LocalReply }) => !LocalReply) ?? []) {
       const edge = this.#edgeOf(call);
       edge.measures = edge.measures ? combined(edge.measures, call) : call;
     }

@@ -47,6 +47,13 @@ const KINDS = {
   "exported-services": { Name: "default", Services: [{ Name: "", Consumers: [{ Peer: "" }] }] },
   "ingress-gateway": { Listeners: [{ Port: 8080, Protocol: "tcp", Services: [{ Name: "" }] }] },
   "terminating-gateway": { Services: [{ Name: "" }] },
+  // An inline-certificate is left out, so that no private key reaches the browser.
+  "api-gateway": { Listeners: [{ Name: "http", Port: 80, Protocol: "http" }] },
+  "http-route": { Parents: [{ Name: "edge" }], Hostnames: [""], Rules: [{ Services: [{ Name: "" }] }] },
+  "tcp-route": { Parents: [{ Name: "edge", SectionName: "" }], Services: [{ Name: "" }] },
+  "gateway-policy": { TrustedProxies: [] },
+  "route-policy": { RateLimit: { RequestsPerClient: 100 } },
+  "acme-certificate": { Hostnames: [""], AgreeToTerms: false },
 };
 
 export function configEntries() {

@@ -11,6 +11,7 @@ import { matrixFeed, OPERATOR_READ, servicesFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 
 /** @import {Hop, Path, PathReport} from "../../types/federation.js" */
+/** @import {Feed} from "../lib/live.js" */
 /** @import {Option} from "../parts/controls.js" */
 /** @typedef {{kind: string, name: string, datacenter: string}} End */
 
@@ -115,8 +116,19 @@ function suggestions({ kind, name, datacenter }) {
 /** @param {string} from @param {string} to */
 function result(from, to) {
   const feed = poll("internal/federation/test", { from, to }, { everyMs: Infinity });
-  return answered(feed, OPERATOR_READ, (/** @type {PathReport} */ { Verdict, Problem, Paths, Caveat }) => {
-    const [source, destination] = [from, to].map(parseEnd).map((end) => end.name || end.datacenter);
+  const [source, destination] = [from, to].map(parseEnd).map((end) => end.name || end.datacenter);
+  return pathReport(feed, OPERATOR_READ, source, destination);
+}
+
+/**
+ * Shows the verdict and the hops of a test.
+ * @param {Feed<PathReport>} feed
+ * @param {string} rights The rules that the test needs.
+ * @param {string} source
+ * @param {string} destination
+ */
+export function pathReport(feed, rights, source, destination) {
+  return answered(feed, rights, ({ Verdict, Problem, Paths, Caveat }) => {
     const details = Problem
       ? [prose(Problem.Reason), remedy(Problem.Remedy)]
       : [`Tested ${relative(feed.answeredAtMs)}. `, prose(Caveat)];

@@ -13,6 +13,7 @@ import { mayOpen } from "../parts/permissions.js";
 import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { localReplies } from "./edge.js";
 import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.js";
 
 /** @import {Call, Remark, ServiceList} from "../../types/inventory.js" */
@@ -69,6 +70,7 @@ export function traffic() {
           !graph.edges.length && empty("calls", advice, CATALOG_READ),
         ]),
         graph.edges.length > 0 && (calls.value || calls.error) && content(graph, list),
+        localReplies(graph.report, focus),
       ];
     }),
   ];

@@ -1,0 +1,240 @@
+"""Follows one request through a gateway, with the tables from which its Envoy is configured.
+
+The steps name the route and the rule, but no value of a match, which may be a secret. There is no I/O here.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.causes import edge as causes
+from proconsul.domain.diagnosis.edge_summary import (
+    BackendShare,
+    EdgeFault,
+    EdgeStep,
+    EdgeTrace,
+    UrlRequest,
+)
+from proconsul.domain.diagnosis.findings import Cause
+from proconsul.domain.golang.regexp import RegexpError
+from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
+from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
+from proconsul.domain.mesh.edge.binding import ANY_HOST, CheckedRoute, ListenerBinding, gateways_of
+from proconsul.domain.mesh.edge.ports import (
+    UNREDIRECTED_PATH,
+    listeners_by_port,
+    redirect_of,
+    redirect_table,
+    scheme_of,
+)
+from proconsul.domain.mesh.edge.precedence import (
+    Candidate,
+    EdgeRequest,
+    find_candidate,
+    patterns_for,
+    route_table,
+)
+from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.mesh.edge.inspection.certificates import certificate_step
+from proconsul.mesh.edge.inspection.faults import (
+    entry_fault,
+    protocol_fault,
+    provider_fault,
+    route_faults,
+)
+from proconsul.mesh.edge.inspection.state import BoundEdge, declared_hosts
+from proconsul.util.listing import some_names
+
+_ESCAPED_SLASH = re.compile(r"(?i)%2f|%5c|\\")
+
+
+def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTrace:
+    """Returns the steps up to the backends, or up to the response that the gateway sends itself."""
+    tracer = _Tracer(state, gateway)
+    candidate = tracer.follow(request)
+    return EdgeTrace(
+        gateway=gateway,
+        steps=(*tracer.steps, *(_policy_steps(state, candidate) if candidate else ())),
+        requests=tuple(tracer.requests),
+        backends=tuple(_shares(candidate)) if candidate else (),
+        knows_host=any(
+            gateway in gateways_of(route.entry) for route in _routes_for(state, request.host)
+        ),
+    )
+
+
+class _Tracer:
+    """Collects the steps of one request, and of the one to which it is redirected."""
+
+    def __init__(self, state: BoundEdge, gateway: str) -> None:
+        self._state = state
+        self._gateway = gateway
+        binding = state.bindings.get(gateway)
+        self._ports = listeners_by_port(binding) if binding else {}
+        self.steps: list[EdgeStep] = []
+        self.requests: list[UrlRequest] = []
+
+    def follow(self, request: UrlRequest) -> Candidate | None:
+        """Returns the match that takes the request to backends. Otherwise the last step has a fault."""
+        listeners = self._ports.get(request.port, ())
+        if not listeners or scheme_of(listeners[0]) != request.scheme:
+            known = some_names(
+                [f"{scheme_of(rows[0])} on {port}" for port, rows in self._ports.items()]
+            )
+            reason = f"has no {request.scheme} listener on port {request.port}"
+            self._fail("listener", causes.NO_LISTENER, reason + (known and f", but {known}"))
+            return None
+        by_hostname = {bound.listener.hostname.lower() or ANY_HOST: bound for bound in listeners}
+        bound = next(filter(None, map(by_hostname.get, patterns_for(request.host))), listeners[0])
+        self.requests.append(request)
+        reason = (
+            f"{self._gateway}/{bound.listener.name} takes {request.scheme} on port {request.port}."
+        )
+        self.steps.append(EdgeStep("listener", reason))
+        if request.scheme == "https":
+            self.steps.append(certificate_step(self._state, self._gateway, bound, request.host))
+        if not bound.is_usable:
+            return None
+        if port := self._redirect(request):
+            return self.follow(replace(request, scheme="https", port=port))
+        return self._match(listeners, request)
+
+    def _redirect(self, request: UrlRequest) -> int:
+        """Returns the port of the listener that gets the client's next request, or 0."""
+        policy = (
+            self._state.get(GatewayPolicyConfigEntry, self._gateway) or GatewayPolicyConfigEntry()
+        )
+        # `RedirectPort` belongs to a load balancer in front of that listener.
+        table = redirect_table(self._ports, request.port, replace(policy, redirect_port=0))
+        port = redirect_of(table, request.host)
+        if not port or request.path.startswith(UNREDIRECTED_PATH):
+            return 0
+        reason = f"Status 308 sends the client to HTTPS on port {policy.redirect_port or port}."
+        self.steps.append(EdgeStep("redirect", reason))
+        return port
+
+    def _match(self, listeners: Sequence[ListenerBinding], request: UrlRequest) -> Candidate | None:
+        if _ESCAPED_SLASH.search(request.path) or any(
+            "_" in name for name in request.headers or ()
+        ):
+            reason = (
+                "may refuse or change an escaped slash, a backslash, or a header with an underscore"
+            )
+            self._fail("route", causes.NOT_EVALUATED, reason)
+            return None
+        routed = _as_routed(request)
+        try:
+            candidate = find_candidate(route_table(listeners), routed)
+        except RegexpError:
+            self._fail("route", causes.NOT_EVALUATED, "has a very large regular expression")
+            return None
+        if candidate is None:
+            self._explain_miss(routed)
+            return None
+        route = candidate.route
+        if route.problem or not any(service.weight for service in candidate.rule.services or ()):
+            reason = (
+                "takes the request and responds with 500, because it is invalid or has no backend"
+            )
+            self.steps.append(
+                EdgeStep("route", fault=entry_fault(causes.INVALID_ROUTE, route.entry, reason))
+            )
+            return None
+        self.steps.append(EdgeStep("route", _describe(candidate, routed)))
+        return candidate
+
+    def _explain_miss(self, request: EdgeRequest) -> None:
+        """Blames a route for the host that is not attached, if there is one."""
+        listeners = self._state.listeners(self._gateway)
+        attached = {row.route.entry.name for bound in listeners for row in bound.attachments}
+        routes = _routes_for(self._state, request.host)
+        detached = (route for route in routes if route.entry.name not in attached)
+        faults = (fault for route in detached for fault in route_faults(self._state, route))
+        if fault := next(faults, None):
+            self.steps.append(EdgeStep("route", fault=fault))
+        target = f"{request.method} {request.host}{request.path}"
+        reason = f"responds with 404, because no route on this port matches {target}"
+        names = some_names([route.entry.name for route in routes])
+        self._fail(
+            "route",
+            causes.NO_ROUTE,
+            reason + (names and f". The routes for this host are: {names}"),
+        )
+
+    def _fail(self, hop: str, cause: Cause, predicate: str) -> None:
+        reason = f"the API gateway {self._gateway} {predicate}"
+        self.steps.append(
+            EdgeStep(hop, fault=EdgeFault.of(cause, API_GATEWAY, self._gateway, reason))
+        )
+
+
+def _routes_for(state: BoundEdge, host: str) -> list[CheckedRoute]:
+    """Returns the routes of any gateway that name the host, or a wildcard for it."""
+    patterns = set(patterns_for(host))
+    return [route for route in state.routes if patterns.intersection(declared_hosts(route))]
+
+
+def _as_routed(request: UrlRequest) -> EdgeRequest:
+    """Like Envoy, removes dot segments (RFC 3986, section 5.2.4), and then merges slashes."""
+    segments: list[str] = []
+    ends_in_dots = False
+    for segment in request.path.split("/")[1:]:
+        dots = segment.lower().replace("%2e", ".")
+        ends_in_dots = dots in (".", "..")
+        if not ends_in_dots:
+            segments.append(segment)
+        elif dots == "..":
+            del segments[-1:]
+    path = re.sub(r"/+", "/", "/" + "/".join(segments) + ("/" if ends_in_dots else ""))
+    parameters = (pair.partition("=") for pair in reversed(request.query.split("&")))
+    query = {name: value for name, _, value in parameters if name}
+    return EdgeRequest(request.host, path, request.method, request.headers or {}, query)
+
+
+def _describe(candidate: Candidate, request: EdgeRequest) -> str:
+    match = candidate.match
+    conditions = [
+        f"path ({match.path.match})",
+        *(["method"] if match.method else ()),
+        *(f"header {header.name}" for header in match.headers or ()),
+        *(f"parameter {parameter.name}" for parameter in match.query or ()),
+    ]
+    return (
+        f"Rule {candidate.rule_index + 1} of the http-route {candidate.route.entry.name} takes"
+        f" {request.method} {request.path} by its {', '.join(conditions)}."
+    )
+
+
+def _policy_steps(state: BoundEdge, candidate: Candidate) -> Iterator[EdgeStep]:
+    route = candidate.route.entry
+    policy = state.get(RoutePolicyConfigEntry, route.name)
+    if policy and (limit := policy.rate_limit):
+        amounts = {"in all": limit.requests, "per client": limit.requests_per_client}
+        allowed = " and ".join(f"{amount} {scope}" for scope, amount in amounts.items() if amount)
+        reason = (
+            f"Each instance admits {allowed} in {limit.interval_s} s. Further requests get 429."
+        )
+        yield EdgeStep("rate-limit", reason)
+    if providers := sorted(provider_names(required_token(candidate.listener, candidate.rule))):
+        fault = provider_fault(route, providers)
+        if existing := [name for name in providers if state.find(JWT_PROVIDER, name)]:
+            fault = entry_fault(causes.NEEDS_JWT, route, f"needs a JWT of {' or '.join(existing)}")
+        yield EdgeStep("jwt", fault=fault)
+
+
+def _shares(candidate: Candidate) -> Iterator[BackendShare]:
+    services = [service for service in candidate.rule.services or () if service.weight]
+    total = sum(service.weight for service in services)
+    for service in services:
+        step = EdgeStep(
+            "backend", f"{service.name} gets {100 * service.weight / total:.3g}% of these requests."
+        )
+        if service.name in candidate.route.invalid_backends:
+            step = EdgeStep("backend", fault=protocol_fault(candidate.route.entry, [service.name]))
+        yield BackendShare(service.name, step)
