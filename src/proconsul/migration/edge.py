@@ -63,6 +63,8 @@ def _remedies(entry: c.ConfigEntry) -> Iterator[str]:
             hostnames = {(row.port, row.hostname) for row in entry.listeners or ()}
             if len(dict(hostnames)) < len(hostnames):
                 yield f"give each Hostname of {name} a port of its own"
+        case _:
+            pass
 
 
 def _label(entry: c.ConfigEntry) -> str:

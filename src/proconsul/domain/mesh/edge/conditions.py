@@ -21,6 +21,7 @@ from proconsul.domain.mesh.edge.binding import (
     shared_hostnames,
 )
 from proconsul.util.goquote import go_quote as quote
+from proconsul.util.refusal import Refusal
 
 ACCEPTED = "Accepted"
 BOUND = "Bound"
@@ -119,7 +120,8 @@ def _attachment(
     if gateway is None:
         return False, "GatewayNotFound", "gateway was not found"
     if obstacle := _find_obstacle(route, parent, gateway):
-        return False, "FailedToBind", f"failed to bind route to gateway {gateway.name}: {obstacle}"
+        message = f"failed to bind route to gateway {gateway.name}: {obstacle.reason}"
+        return False, "FailedToBind", message
     if route.missing_jwt_providers:
         return False, "JWTProvidersNotFound", _describe_providers(route.missing_jwt_providers)
     return True, BOUND, "successfully bound route"
@@ -127,10 +129,10 @@ def _attachment(
 
 def _find_obstacle(
     route: CheckedRoute, parent: ResourceReference, gateway: APIGatewayConfigEntry
-) -> str | None:
+) -> Refusal | None:
     """Returns why no call can take the route through this parent, or None."""
     if not route.valid_backends:
-        return "route has not been accepted"
+        return Refusal("route has not been accepted")
     protocol = LISTENER_PROTOCOLS[route.entry.KIND]
     listeners = [
         listener
@@ -139,10 +141,10 @@ def _find_obstacle(
     ]
     if not listeners:
         named = f" named {quote(parent.section_name)}" if parent.section_name else ""
-        return f"it has no {protocol} listener{named}"
+        return Refusal(f"it has no {protocol} listener{named}")
     if not any(shared_hostnames(listener, route.entry) for listener in listeners):
         hostnames = _list_names({listener.hostname for listener in listeners})
-        return f"none of the route's hostnames matches {hostnames}"
+        return Refusal(f"none of the route's hostnames matches {hostnames}")
     return None
 
 
