@@ -49,9 +49,9 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             finding = machine.found(causes.PROXY_FAILS, "not registered", unit=proxy.unit)
             yield StatusRow.of(proxy.name.capitalize(), finding)
     yield from (_other_row(machine, registered, instance) for instance in sorted(others))
-    for proxy, problems in sorted(registered.proxy_problems.items()):
+    for proxy_id, problems in sorted(registered.proxy_problems.items()):
         state = problems[0] + (f" (and {len(problems) - 1} more)" if problems[1:] else "")
-        yield StatusRow.of(f"Proxy {proxy}", machine.found(causes.PROXY_INCOMPLETE, state))
+        yield StatusRow.of(f"Proxy {proxy_id}", machine.found(causes.PROXY_INCOMPLETE, state))
 
 
 def _node_rows(machine: LocalMachine, registered: ObservedRegistrations) -> Iterator[StatusRow]:

@@ -31,7 +31,8 @@ def authorize_extensions(store: Store, entry: c.ConfigEntry, authorizer: Authori
     """
     if not isinstance(entry, c.ServiceConfigEntry) or authorizer.mesh_write():
         return
-    stored = store.config_entries.find(entry.KIND, entry.name) or c.ServiceConfigEntry()
+    found = store.config_entries.of_type(c.ServiceConfigEntry, entry.name).value
+    stored = found or c.ServiceConfigEntry()
     guards = inbound_guards([*_extensions_of(_proxy_defaults(store)), *_extensions_of(stored)])
     before = _protocol(store, stored)
     if _extensions_of(entry) != _extensions_of(stored):

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from proconsul.domain.base import is_nil
 from proconsul.domain.mesh.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.mesh.config_entries.intention_permissions import IntentionPermission
+from proconsul.domain.mesh.config_entries.match_checks import METHODS
 from proconsul.domain.mesh.config_entries.service_intentions import (
-    METHODS,
     ServiceIntentionsConfigEntry,
     SourceIntention,
 )

@@ -12,9 +12,11 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
-import josepy
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
+from josepy.b64 import b64encode
+from josepy.jwa import ES256
+from josepy.jwk import JWKEC
 from requests import Response
 from typing_extensions import override
 
@@ -64,8 +66,8 @@ class AcmeClient:
 
     def __init__(self, entry: AcmeCertificateConfigEntry, account_key_pem: str) -> None:
         self._entry = entry
-        self._key = josepy.JWKEC(key=load_key(account_key_pem))
-        self.thumbprint = josepy.b64encode(self._key.thumbprint()).decode()
+        self._key = JWKEC(key=load_key(account_key_pem))
+        self.thumbprint = b64encode(self._key.thumbprint()).decode()
 
     async def order(self, key_pem: str) -> str:
         """Orders a certificate for the key. Returns the CA's response, unchecked."""
@@ -91,7 +93,7 @@ class AcmeClient:
                 raise OrderError(_explain(error), adapter.retry_after_s) from error
 
     def _connect(self, adapter: LoopAdapter) -> ClientV2:
-        network = _Network(self._key, alg=josepy.ES256, user_agent=f"proconsul/{VERSION}")
+        network = _Network(self._key, alg=ES256, user_agent=f"proconsul/{VERSION}")
         network.session.trust_env = False  # Otherwise it would send the passwords in `.netrc`.
         network.session.adapters.clear()  # No response may lead to plain HTTP.
         network.session.mount("https://", adapter)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from envoy.config.core.v3.base_pb2 import DataSource
 from envoy.config.route.v3.route_components_pb2 import Route
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.filters.http.lua.v3.lua_pb2 import Lua, LuaPerRoute
@@ -43,7 +44,7 @@ end
 
 def challenge_filter() -> HttpFilter:
     """Returns the filter that must precede all others, because a CA has no credentials."""
-    scripts = Lua(source_codes={_SCRIPT_NAME: {"inline_string": _SCRIPT}})
+    scripts = Lua(source_codes={_SCRIPT_NAME: DataSource(inline_string=_SCRIPT)})
     return HttpFilter(name=CHALLENGE_FILTER, typed_config=pack(scripts), disabled=True)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 
 from envoy.config.core.v3.address_pb2 import CidrRange
+from envoy.config.core.v3.base_pb2 import HeaderValue
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as mutation_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
@@ -126,7 +127,7 @@ def _find_client_behind(manager: HttpConnectionManager, proxies: Sequence[CidrRa
     manager.original_ip_detection_extensions.add(name="xff", typed_config=pack(detection))
     mutation = mutation_pb2.HeaderMutation()
     for name in ("x-forwarded-for", "x-envoy-external-address"):
-        header = {"key": name, "value": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"}
+        header = HeaderValue(key=name, value="%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%")
         mutation.mutations.request_mutations.add(
             append={"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}
         )

@@ -15,7 +15,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 )
 from msgspec import Struct
 
-from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
+from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX, APIGatewayListener
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
@@ -35,7 +35,6 @@ from proconsul.mesh.envoy.listeners import (
     inspecting_listener,
     upstream_tcp_filter,
 )
-from proconsul.mesh.envoy.options import HEADERS_KB_MAX
 from proconsul.mesh.envoy.resources import XdsResource, edit_configs, encode
 
 CLIENT_BUFFER_BYTES = 32 * 1024

@@ -12,8 +12,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from urllib.parse import quote
 
+from envoy.config.core.v3.base_pb2 import RuntimeFractionalPercent
+from envoy.config.core.v3.config_source_pb2 import ExtensionConfigSource
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
-from envoy.config.route.v3.route_components_pb2 import Route
+from envoy.config.route.v3.route_components_pb2 import RateLimit, Route
+from envoy.extensions.common.ratelimit.v3.ratelimit_pb2 import RateLimitDescriptor
 from envoy.extensions.filters.http.cors.v3.cors_pb2 import Cors, CorsPolicy
 from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2 as jwt_pb2
 from envoy.extensions.filters.http.local_ratelimit.v3.local_rate_limit_pb2 import LocalRateLimit
@@ -78,7 +81,7 @@ def policy_filters() -> list[HttpFilter]:
 
 
 def _discovered_filter(name: str, example: Message) -> HttpFilter:
-    discovery = {"config_source": FROM_AGENT, "type_urls": [pack(example).type_url]}
+    discovery = ExtensionConfigSource(config_source=FROM_AGENT, type_urls=[pack(example).type_url])
     return HttpFilter(name=name, config_discovery=discovery)
 
 
@@ -111,7 +114,7 @@ def add_policies(
 
 def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
     """Yields the buckets. In the routes, each match would have its own, and any change would refill it."""
-    always = {"default_value": {"numerator": 100}}
+    always = RuntimeFractionalPercent(default_value={"numerator": 100})
     settings = LocalRateLimit(
         stat_prefix="edge",
         filter_enabled=always,
@@ -120,10 +123,11 @@ def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
         rate_limited_as_resource_exhausted=True,
     )
     for name, limit in sorted(limits.items()):
-        route = {"key": "generic_key", "value": _escape(name)}
+        route = RateLimitDescriptor.Entry(key="generic_key", value=_escape(name))
+        client = RateLimitDescriptor.Entry(key="masked_remote_address")
         for requests, entries in (
             (limit.requests, [route]),
-            (limit.requests_per_client, [route, {"key": "masked_remote_address"}]),
+            (limit.requests_per_client, [route, client]),
         ):
             if requests:
                 bucket = TokenBucket(max_tokens=requests, fill_interval=duration(limit.interval_s))
@@ -200,9 +204,9 @@ def apply_policy(route: Route, policy: RoutePolicyConfigEntry) -> None:
         # Envoy names the caller's origin in the response, so caches must not share it.
         route.response_headers_to_add.add(header={"key": "vary", "value": "Origin"})
     if policy.rate_limit and route.HasField("route"):
-        own = {"generic_key": {"descriptor_value": _escape(policy.name)}}
+        own = RateLimit.Action(generic_key={"descriptor_value": _escape(policy.name)})
         # An IPv6 client can choose among all addresses of its network.
-        client = {"masked_remote_address": {"v6_prefix_mask_len": {"value": 64}}}
+        client = RateLimit.Action(masked_remote_address={"v6_prefix_mask_len": {"value": 64}})
         route.route.rate_limits.add(actions=[own, client])
         route.route.rate_limits.add(actions=[own])
 

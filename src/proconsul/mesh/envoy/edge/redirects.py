@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from envoy.config.route.v3.route_components_pb2 import Route, VirtualHost
+from envoy.config.route.v3.route_components_pb2 import (
+    RedirectAction,
+    Route,
+    RouteMatch,
+    VirtualHost,
+)
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from proconsul.domain.mesh.edge.ports import HTTPS_PORT, UNREDIRECTED_PATH, redirect_of
@@ -41,9 +46,10 @@ def _redirects(port: int) -> list[Route]:
         header_matcher(":path", string_matcher(prefix=UNREDIRECTED_PATH), invert=True),
         header_matcher("x-forwarded-proto", string_matcher(exact="https"), invert=True),
     ]
-    action = {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}
-    match = {"prefix": "/", "headers": conditions}
-    with_port = Route(match=match, redirect={**action, "port_redirect": port})
+    action = RedirectAction(https_redirect=True, response_code="PERMANENT_REDIRECT")
+    match = RouteMatch(prefix="/", headers=conditions)
+    with_port = Route(match=match, redirect=action)
+    with_port.redirect.port_redirect = port
     if port != HTTPS_PORT:
         return [with_port]
     # Envoy would spell out the default port. That is needed only to replace another one.

@@ -16,9 +16,9 @@ from envoy.extensions.filters.http.lua.v3.lua_pb2 import Lua
 from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
 from envoy.extensions.filters.network.ext_authz.v3 import ext_authz_pb2 as tcp_authz_pb2
 from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as tcp_wasm_pb2
-from envoy.extensions.wasm.v3.wasm_pb2 import PluginConfig, VmConfig
+from envoy.extensions.wasm.v3.wasm_pb2 import EnvironmentVariables, PluginConfig, VmConfig
 from envoy.type.matcher.v3.string_pb2 import ListStringMatcher
-from envoy.type.v3.http_status_pb2 import StatusCode
+from envoy.type.v3 import http_status_pb2
 from google.protobuf import any_pb2
 from google.protobuf.message import Message
 from google.protobuf.wrappers_pb2 import StringValue
@@ -80,7 +80,7 @@ def _plugin(wanted: programs.WasmPlugin, cluster: str, *, fails_open: bool) -> P
     plugin = PluginConfig(
         name=wanted.name,
         root_id=wanted.root_id,
-        vm_config=_machine(wanted.vm_config, cluster),
+        vm_config=_virtual_machine(wanted.vm_config, cluster),
         configuration=_packed_string(wanted.configuration),
         fail_open=fails_open,
     )
@@ -89,14 +89,14 @@ def _plugin(wanted: programs.WasmPlugin, cluster: str, *, fails_open: bool) -> P
     return plugin
 
 
-def _machine(wanted: programs.WasmMachine, cluster: str) -> VmConfig:
-    environment = wanted.environment_variables
+def _virtual_machine(wanted: programs.WasmMachine, cluster: str) -> VmConfig:
     machine = VmConfig(
         vm_id=wanted.vm_id,
         runtime=f"envoy.wasm.runtime.{wanted.runtime or 'v8'}",
         configuration=_packed_string(wanted.configuration),
-        environment_variables=asdict(environment) if environment else None,
     )
+    if environment := wanted.environment_variables:
+        machine.environment_variables.CopyFrom(EnvironmentVariables(**asdict(environment)))
     if (remote := wanted.code.remote) is None:
         machine.code.local.filename = wanted.code.local.filename
         return machine
@@ -148,9 +148,11 @@ def _connection_authorizer(config: ext_authz.AuthzConfig, cluster: str) -> Messa
 
 
 def _request_authorizer(config: ext_authz.AuthzConfig, cluster: str) -> Message:
-    if config.status_on_error < 200 or config.status_on_error not in StatusCode.values():
+    codes = http_status_pb2.DESCRIPTOR.enum_types_by_name["StatusCode"].values
+    statuses = {code.number: code.name for code in codes}
+    if config.status_on_error < 200 or config.status_on_error not in statuses:
         raise ValueError("StatusOnError must be an HTTP status that Envoy knows, such as 503")
-    body = config.with_request_body
+    body = http_authz_pb2.BufferSettings(**asdict(config.with_request_body))
     http = config.http_service
     return http_authz_pb2.ExtAuthz(
         stat_prefix=config.stat_prefix or _AUTHZ_STATISTICS,
@@ -162,8 +164,8 @@ def _request_authorizer(config: ext_authz.AuthzConfig, cluster: str) -> Message:
         bootstrap_metadata_labels_key=config.bootstrap_metadata_labels_key,
         clear_route_cache=config.clear_route_cache,
         metadata_context_namespaces=[*config.metadata_context_namespaces, CALLER_METADATA],
-        status_on_error={"code": config.status_on_error},
-        with_request_body=asdict(body) if body.max_request_bytes else None,
+        status_on_error={"code": statuses[config.status_on_error]},
+        with_request_body=body if body.max_request_bytes else None,
     )
 
 
@@ -176,7 +178,9 @@ def _http_service(wanted: ext_authz.AuthzHttpService, cluster: str) -> http_auth
         authorization_request={
             "headers_to_add": _headers(wanted.authorization_request.headers_to_add)
         },
-        authorization_response={name: _patterns(rows) for name, rows in response.items()},
+        authorization_response=http_authz_pb2.AuthorizationResponse(
+            **{name: _patterns(rows) for name, rows in response.items()}
+        ),
     )
 
 
@@ -195,6 +199,7 @@ def _patterns(patterns: Sequence[ext_authz.HeaderNamePattern]) -> ListStringMatc
 
 def _otel_log(config: OtelConfig, cluster: str) -> Message:
     """`common_config` is deprecated since Envoy 1.37, but the Envoys of dataplanes know nothing else."""
+    retries = _retries(config.retry_policy) if config.retry_policy else None
     return OpenTelemetryAccessLogConfig(
         common_config={
             "log_name": config.log_name or "access",
@@ -203,7 +208,7 @@ def _otel_log(config: OtelConfig, cluster: str) -> Message:
             "buffer_flush_interval": duration(config.buffer_flush_interval_ns / 1e9),
             "buffer_size_bytes": {"value": config.buffer_size_bytes},
             "filter_state_objects_to_log": config.filter_state_objects_to_log,
-            "grpc_stream_retry_policy": config.retry_policy and _retries(config.retry_policy),
+            "grpc_stream_retry_policy": retries,
         },
         body=None if config.body is None else _otel_value(config.body),
         attributes=_otel_pairs(config.attributes),
@@ -216,7 +221,7 @@ def _otel_pairs(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _otel_value(value: Any) -> dict[str, Any]:
-    """Numbers and switches become strings, because Envoy rejects a format with other scalars."""
+    """Numbers and booleans become strings, because Envoy rejects a format with other scalars."""
     match value:
         case dict():
             return {"kvlist_value": _otel_pairs(value)}
