@@ -103,6 +103,7 @@ nav:
           - Add a service: how-to/services.md
           - Add a database outside the mesh: how-to/external-services.md
           - Extend Envoy: how-to/envoy-extensions.md
+          - Publish a web site: how-to/publish.md
           - Deploy and drain: how-to/deploying.md
           - Route calls: how-to/routing.md
           - Configure proxies: how-to/proxy-settings.md

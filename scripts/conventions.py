@@ -16,7 +16,8 @@ ROOT = Path(__file__).parents[1]
 FOLDERS = ("src", "scripts", "bench", "packaging", "tests")
 PACKAGE = "src/proconsul/"
 API_USERS = tuple(
-    f"{PACKAGE}{folder}/" for folder in ("cli", "host", "migration", "mesh/builtin_proxy")
+    f"{PACKAGE}{folder}/"
+    for folder in ("cli", "host", "migration", "publishing", "mesh/builtin_proxy")
 )
 """The folders that must reach an agent through the methods of `proconsul.client`."""
 

@@ -191,6 +191,8 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services exported-services": (".peering.services:exported", "Lists the exported services"),
     "services imported-services": (".peering.services:imported", "Lists the services of peers"),
     "services names": (".machine.services:names", "Lists and restores the host names of upstreams"),
+    "services publish": (".mesh.publish:publish", "Makes a service a web site at the edge"),
+    "services unpublish": (".mesh.publish:unpublish", "Undoes services publish"),
     "services register": (".catalog.services:register", "Register services with the local agent"),
     "services remove": (".machine.services:remove", "Undoes services add"),
     "services undrain": (".machine.drain:undrain", "Undoes services drain"),

@@ -29,7 +29,7 @@ class MachineOperations(ApiGroup[ClientT]):
         Each of the `Machines` has `Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted
         `Services`, a `State`, and the times `Enrolled` and `Ended`. `Managed` is false without the
         managed CA, and `Complete` is false during an upgrade. `BranchServices` has the names that
-        were granted to branches.
+        were granted to the `Branches`.
 
         Permissions: operator:read.
 

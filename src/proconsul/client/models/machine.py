@@ -45,6 +45,7 @@ class MachineList(Model):
     managed: bool = json_field("Managed")
     complete: bool = json_field("Complete")
     branch_services: dict[str, list[str]] = json_field("BranchServices")
+    branches: list[str] = json_field("Branches")
 
 
 class MachineSummary(Model):

@@ -72,6 +72,7 @@ class MachineList(GoStruct, frozen=True):
     """False while machines of an older build may be missing."""
     branch_services: dict[str, list[str]] = field(default_factory=dict)
     """The names that were granted to each branch as a whole."""
+    branches: tuple[str, ...] = ()
 
 
 class RevokeRequest(WriteRequest, frozen=True):

@@ -69,10 +69,11 @@ class _Machines:
         record = self._membership.refresh()
         rows = await compute(m.summarize_all, record)
         return m.MachineList(
-            rows,
-            self._context.config.agent_ca.enabled,
-            record.is_strict,
-            record.roles.granted_names,
+            machines=rows,
+            managed=self._context.config.agent_ca.enabled,
+            complete=record.is_strict,
+            branch_services=record.roles.granted_names,
+            branches=tuple(sorted(record.roles.branches)),
         )
 
     async def withdraw(self, request: m.RevokeRequest, call: Call) -> str:

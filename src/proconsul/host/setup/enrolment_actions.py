@@ -91,6 +91,8 @@ class InviteSelf(HostAction):
                 self.spec.datacenter, roles=self.roles, uses=1, ttl="5m"
             )
         except ApiError as error:
+            if error.status == 500:  # The same request would fail on any other machine.
+                raise CommandError(error.body) from None
             raise CommandError(f"{error}\n{self._advice()}") from None
         invitation = InvitationLine.parse(created.line)
         require_valid("the invitation", {"domain": invitation.domain in self.domains})

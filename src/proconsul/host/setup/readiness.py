@@ -50,7 +50,7 @@ def wait_until_ready(
     machine = describe_machine(installed)
     client = installed.client(config.acl.tokens.dns)
     deadline = time.monotonic() + wait_s
-    while finding := _check_start(machine, client, proxies_of(spec.roles)):
+    while finding := _check_start(machine, client, proxies_of(machine.roles)):
         if time.monotonic() >= deadline:
             raise _not_ready(machine, finding, wait_s)
         time.sleep(POLL_S)

@@ -98,6 +98,8 @@ def edge_command(spec: MachineSpec, program: str) -> list[str] | None:
     command = [
         program, "connect", "envoy", "-gateway=api", "-register", "-service", EDGE_SERVICE,
         "-address", host_port((spec.address_template, EDGE_READY_PORT)),
+        "-envoy-ready-bind-address", spec.address_template,
+        "-envoy-ready-bind-port", str(EDGE_READY_PORT),
         # Visitors do not follow the check, so its failure must not end the sites.
         "-deregister-after-critical", "0s",
     ]  # fmt: skip

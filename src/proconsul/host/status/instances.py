@@ -44,10 +44,10 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
         if warning := service.namesake_warning:
             finding = machine.found(causes.NAME_UNDECIDED, warning, added.name, instance=added.id)
             yield StatusRow.of(f"Name {added.name}", finding)
-    for proxy in proxies_of(machine.roles):
-        if proxy.service not in others:
-            finding = machine.found(causes.PROXY_FAILS, "not registered", unit=proxy.unit)
-            yield StatusRow.of(proxy.name.capitalize(), finding)
+    for role in proxies_of(machine.roles):
+        if role.service not in others:
+            finding = machine.found(causes.PROXY_FAILS, "not registered", unit=role.unit)
+            yield StatusRow.of(role.name.capitalize(), finding)
     yield from (_other_row(machine, registered, instance) for instance in sorted(others))
     for proxy_id, problems in sorted(registered.proxy_problems.items()):
         state = problems[0] + (f" (and {len(problems) - 1} more)" if problems[1:] else "")

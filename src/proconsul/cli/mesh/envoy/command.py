@@ -12,6 +12,7 @@ from proconsul.cli.mesh.envoy.prometheus import PROMETHEUS_FLAGS, parse_promethe
 from proconsul.cli.mesh.proxy_flags import proxy_flags
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
+from proconsul.config.sockaddr_functions import expand
 from proconsul.mesh.envoy_process.agent_address import (
     GrpcOptions,
 )
@@ -98,7 +99,13 @@ def command() -> Command:
             " (15 for an API or ingress gateway) and --drain-strategy immediate, as this command does."
             " Otherwise connections that are no longer allowed stay open for ten minutes.",
         ),
-        string_flag("envoy-ready-bind-address", "Address of the ready listener.", "127.0.0.1"),
+        Flag(
+            "envoy-ready-bind-address",
+            "Address of the ready listener, or a template.",
+            expand,
+            "127.0.0.1",
+            value_name="string",
+        ),
         int_flag(
             "envoy-ready-bind-port",
             "Port of a listener that answers GET /ready. Ingress gateways have one at -address.",

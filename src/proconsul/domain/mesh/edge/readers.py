@@ -26,7 +26,8 @@ class ServedCertificate(c.InlineCertificateConfigEntry, frozen=True, gc=False):
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
         """A gateway also needs `mesh:read`, which the identity of a service with its name lacks."""
-        is_gateway = authorizer.mesh_read() and any(map(authorizer.service_write, self.gateways))
+        may_act_as = authorizer.for_certificates().service_write
+        is_gateway = authorizer.mesh_read() and any(map(may_act_as, self.gateways))
         return is_gateway or super().can_read(authorizer)
 
     def shown_to(self, authorizer: Authorizer) -> c.InlineCertificateConfigEntry:

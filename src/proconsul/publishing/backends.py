@@ -1,0 +1,236 @@
+"""Decides which instances get a site's requests, and plans their protocol and the edge's intentions.
+
+A route names the service itself if the edge's calls reach it anyway. Otherwise it names an alias, whose
+resolver redirects to one datacenter. The service's own routing is never changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import NamedTuple
+
+from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
+from proconsul.domain.enrolment.namesakes import listing
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.config_entries.service_failover import NEAREST
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph
+from proconsul.publishing.changes import (
+    MARK,
+    EntryChange,
+    IntentionChange,
+    PlannedWrite,
+    StoredEntries,
+    delete,
+    foreign_entry,
+    is_own_intention,
+    is_same,
+    put,
+)
+from proconsul.publishing.placement import Placement
+from proconsul.util.command_errors import CommandError
+
+
+class SiteBackend(NamedTuple):
+    service: str
+    datacenter: str = ""
+    """Without one, requests go where any call from the edge's datacenter would."""
+
+    @classmethod
+    def named(cls, name: str, stored: StoredEntries) -> SiteBackend:
+        """Returns the backend for a name in a route."""
+        resolver = stored.chain.resolver(name)
+        if resolver and (to := resolver.redirect) and cls(to.service, to.datacenter).name == name:
+            return cls(to.service, to.datacenter)
+        return cls(name)
+
+    @property
+    def name(self) -> str:
+        """The name in the route. No machine can be granted that of an alias, which has underscores."""
+        return (
+            f"{EDGE_SERVICE}_{self.datacenter}_{self.service}" if self.datacenter else self.service
+        )
+
+    def alias_entries(self, protocol: str) -> list[kinds.ConfigEntry]:
+        """Returns the entries that define the alias, in the order in which they can be written."""
+        redirect = kinds.ServiceResolverRedirect(self.service, datacenter=self.datacenter)
+        entries: list[kinds.ConfigEntry] = [
+            kinds.ServiceConfigEntry(name=self.name, protocol=protocol, meta=MARK),
+            kinds.ServiceResolverConfigEntry(name=self.name, redirect=redirect, meta=MARK),
+        ]
+        return entries if self.datacenter else []
+
+
+def choose_backend(service: str, placement: Placement, stored: StoredEntries) -> SiteBackend:
+    """Returns the backend of a new route without `-datacenter`. Raises `CommandError` if that is a guess."""
+    homes = placement.homes
+    resolver = stored.chain.resolver(service)
+    if _splits_requests(service, stored) or (resolver and (resolver.redirect or resolver.failover)):
+        return SiteBackend(service)  # An operator has decided where its calls go.
+    if not homes:
+        raise CommandError(_describe_absence(service, placement))
+    if all(_reaches(edge.datacenter, homes, service, stored) for edge in placement.edges):
+        return SiteBackend(service)
+    if len(homes) > 1:
+        raise CommandError(
+            f"{listing(homes)} have separate services named {service}: choose one with -datacenter"
+        )
+    return SiteBackend(service, min(homes))
+
+
+def _splits_requests(service: str, stored: StoredEntries) -> bool:
+    return bool(stored.chain.router(service) or stored.chain.splitter(service))
+
+
+def _reaches(caller: str, homes: Collection[str], service: str, stored: StoredEntries) -> bool:
+    """Returns True if the instances in all `homes` are one service for the datacenter `caller` (ADR 53)."""
+    entry = stored.chain.failover(service) or stored.chain.failover(kinds.WILDCARD)
+    if entry is None:
+        return set(homes) == {caller}
+    fails_over = entry.mode == NEAREST and caller not in (entry.separate or ())
+    return set(homes) == {caller} or (fails_over and all(map(entry.includes, homes)))
+
+
+def _describe_absence(service: str, placement: Placement) -> str:
+    if placement.claimants:
+        return (
+            f"Only branches list a service {service}: {listing(placement.claimants)}. A branch can list any"
+            " name, so confirm the right one with -datacenter"
+        )
+    silent = f", but {listing(placement.silent)} did not respond" if placement.silent else ""
+    return (
+        f"No datacenter has {service} in the mesh{silent}: run `proconsul services add {service}` on its"
+        " machine, or name its datacenter with -datacenter"
+    )
+
+
+def plan_backends(
+    backends: Collection[SiteBackend],
+    given_protocol: str,
+    usual_protocol: str,
+    stored: StoredEntries,
+) -> Iterator[PlannedWrite]:
+    """Plans all that routes need to call these backends of one service. Raises `CommandError`.
+
+    A `tcp` service without other callers gets `usual_protocol`, unless the operator has given one.
+    """
+    service = min(backends).service
+    present = _protocol(service, stored)
+    protocol = given_protocol or (present if present in HTTP_PROTOCOLS else usual_protocol)
+    if protocol != present:
+        yield from _plan_protocol(service, protocol, stored, is_confirmed=bool(given_protocol))
+    for backend in sorted(backends):
+        for entry in backend.alias_entries(protocol):
+            if stored.find(entry.KIND, entry.name) is None:
+                yield from put(stored, entry)
+        _check_alias(backend, stored)
+    for target in sorted(_targets([service], stored)):
+        yield from _plan_intention(target, stored)
+
+
+def _check_alias(backend: SiteBackend, stored: StoredEntries) -> None:
+    if resolver := stored.chain.resolver(backend.name):
+        if SiteBackend.named(backend.name, stored) != backend:
+            raise foreign_entry(resolver, "delete it, or write the route yourself")
+    elif backend.datacenter and _splits_requests(backend.service, stored):
+        raise CommandError(
+            f"-datacenter would bypass the router or splitter of {backend.service}: leave it out. For a"
+            f" branch, first run `proconsul machines grant -branch {backend.datacenter} {backend.service}`"
+        )
+
+
+def _protocol(service: str, stored: StoredEntries) -> str:
+    return protocol_of(stored.chain.service(service), stored.chain.proxy)
+
+
+def _plan_protocol(
+    service: str, protocol: str, stored: StoredEntries, *, is_confirmed: bool
+) -> Iterator[EntryChange]:
+    """Plans the entry that `services add -protocol` writes, so that it ends with the service."""
+
+    def defaults(value: str) -> kinds.ServiceConfigEntry:
+        return kinds.ServiceConfigEntry(name=service, protocol=value, meta=MANAGED_BY)
+
+    present = stored.chain.service(service)
+    if present and not is_same(present, defaults(present.protocol)):
+        raise foreign_entry(present, f'set Protocol = "{protocol}" in it, and repeat the command')
+    if _aliases(service, stored):
+        raise CommandError(
+            f"{service} is published from one datacenter, which fixes its protocol: leave -protocol out,"
+            f" or first run `proconsul services unpublish {service}`"
+        )
+    if not is_confirmed and (callers := _other_callers(service, stored)):
+        raise CommandError(
+            f"The protocol of {service} is tcp, and a web site needs HTTP. The change also applies to the"
+            f" calls of {callers}, in all datacenters. They keep their open connections, but anything"
+            " other than plain HTTP will fail. To confirm it, add -protocol http, http2 or grpc"
+        )
+    yield from put(stored, defaults(protocol))
+
+
+def _other_callers(service: str, stored: StoredEntries) -> str:
+    names = {
+        row.source_name
+        for row in stored.intentions
+        if row.destination_name in (service, kinds.WILDCARD)
+        and row.action != "deny"
+        and (row.source_name != EDGE_SERVICE or row.source_peer)
+    }
+    return "all services" if stored.allows_strangers(service) else listing(names)
+
+
+def _targets(names: Iterable[str], stored: StoredEntries) -> set[str]:
+    """Returns the services of this mesh whose sidecars may get the calls for these names."""
+    services: set[str] = set()
+    for name in names:
+        graph = Graph(name, "", stored.chain)
+        graph.assemble()
+        services.update(target.service for target in graph.targets.values() if not target.peer)
+    return services
+
+
+def _plan_intention(service: str, stored: StoredEntries) -> Iterator[IntentionChange]:
+    by_source = {
+        row.source_name: row
+        for row in stored.intentions
+        if row.destination_name == service and not (row.source_peer or row.source_datacenter)
+    }
+    exact = by_source.get(EDGE_SERVICE)
+    if exact and exact.action == "deny":
+        raise CommandError(
+            f"An intention denies the edge's calls to {service}: run `proconsul intention delete"
+            f" {EDGE_SERVICE} {service}` if the internet may reach it"
+        )
+    # An intention for the edge would exempt the internet from the rules for all callers.
+    for_all = by_source.get(kinds.WILDCARD)
+    if not (exact or (for_all and for_all.permissions)):
+        yield IntentionChange(service)
+
+
+def _aliases(service: str, stored: StoredEntries) -> list[SiteBackend]:
+    resolvers = stored.all(kinds.ServiceResolverConfigEntry)
+    backends = (SiteBackend.named(resolver.name, stored) for resolver in resolvers)
+    return [backend for backend in backends if backend.datacenter and backend.service == service]
+
+
+def plan_backend_removal(
+    service: str, stored: StoredEntries, *, at_edge: Collection[str], anywhere: Collection[str]
+) -> Iterator[PlannedWrite]:
+    """Plans to delete a service's intentions and aliases, unless they are edited or in use.
+
+    The remaining routes name the backends `at_edge`, and those of all gateways name `anywhere`.
+    """
+    unused = {service, *_targets([service], stored)} - _targets(at_edge, stored)
+    for row in filter(is_own_intention, stored.intentions):
+        if row.destination_name in unused:
+            yield IntentionChange(row.destination_name, deletes=True)
+    for backend in _aliases(service, stored):
+        generated = backend.alias_entries(_protocol(service, stored))
+        unedited = [
+            present
+            for entry in reversed(generated)
+            if (present := stored.find(entry.KIND, entry.name)) and is_same(present, entry)
+        ]
+        if backend.name not in anywhere and len(unedited) == len(generated):
+            yield from map(delete, unedited)

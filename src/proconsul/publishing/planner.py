@@ -1,0 +1,192 @@
+"""Plans `services publish` and `services unpublish`. A refusal comes before the first write.
+
+Each prefix of a plan is safe, and a repeated command plans what remains.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.edge.binding import backends_of, gateways_of
+from proconsul.publishing import certificates, listeners, routes
+from proconsul.publishing.backends import (
+    SiteBackend,
+    choose_backend,
+    plan_backend_removal,
+    plan_backends,
+)
+from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
+from proconsul.publishing.changes import PlannedWrite, StoredEntries, delete, foreign_entry, put
+from proconsul.publishing.placement import Placement
+from proconsul.publishing.routes import RouteOptions, SiteRoute
+from proconsul.util.command_errors import CommandError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishRequest:
+    service: str
+    hosts: Sequence[str]
+    path: str = "/"
+    datacenter: str | None = None
+    """None keeps the choice of an existing route, and "" chooses again."""
+    protocol: str = ""
+    may_replace: bool = False
+    options: RouteOptions = field(default_factory=RouteOptions)
+    files: SiteCertificate | None = field(default=None, repr=False)
+    acme: AcmeOptions = field(default_factory=AcmeOptions)
+
+
+@dataclass(slots=True, repr=False)
+class PublishPlan:
+    """The writes in three stages. Each needs the one before it to have taken effect."""
+
+    backend: list[PlannedWrite] = field(default_factory=list)
+    gateway: list[PlannedWrite] = field(default_factory=list)
+    orders: list[PlannedWrite] = field(default_factory=list)
+    routes: list[SiteRoute] = field(default_factory=list)
+    certificates: list[SiteCertificate] = field(default_factory=list)
+
+    @property
+    def writes(self) -> list[PlannedWrite]:
+        return [*self.backend, *self.gateway, *self.orders]
+
+
+def plan_publication(
+    request: PublishRequest,
+    placement: Placement,
+    stored: StoredEntries,
+    ask_consent: Callable[[str], None],
+) -> PublishPlan:
+    """Returns the plan. Raises `CommandError`, also through `ask_consent`, which takes a CA's directory."""
+    plan = PublishPlan()
+    backends = set()
+    for host in request.hosts:
+        route = SiteRoute(host, request.path)
+        # The policy comes first, so that the route never runs without its limit.
+        plan.gateway += routes.plan_policy(route.name, request.options, stored)
+        entry = stored.get(kinds.HTTPRouteConfigEntry, route.name)
+        present = SiteRoute.of(entry) if entry else route
+        if present is None or present.path != route.path:
+            assert entry is not None
+            backend = _backend_of_edited(entry, request, stored)
+        else:
+            backend = _backend(present, request, placement, stored)
+            route = present._replace(backend=backend.name)
+            if request.options.jwt_providers is not None:
+                route = route._replace(jwt_providers=request.options.jwt_providers)
+            plan.gateway += routes.plan_route(route, stored)
+        plan.routes.append(route)
+        backends.add(backend)
+    plan.backend += plan_backends(backends, request.protocol, placement.protocol, stored)
+    _add_certificates(plan, request, stored, ask_consent)
+    return plan
+
+
+def _backend(
+    present: SiteRoute, request: PublishRequest, placement: Placement, stored: StoredEntries
+) -> SiteBackend:
+    if present.backend:
+        former = SiteBackend.named(present.backend, stored)
+        if former.service == request.service and request.datacenter is None:
+            return former
+        if former.service != request.service and not request.may_replace:
+            raise CommandError(
+                f"{present.url} leads to {former.service}: give {request.service} its own -path, or add"
+                " -replace"
+            )
+    if request.datacenter:
+        return SiteBackend(request.service, request.datacenter)
+    return choose_backend(request.service, placement, stored)
+
+
+def _backend_of_edited(
+    entry: kinds.HTTPRouteConfigEntry, request: PublishRequest, stored: StoredEntries
+) -> SiteBackend:
+    """An operator's route stays. The command may still renew its certificate."""
+    if request.options.jwt_providers is None and routes.has_path(entry, request.path):
+        for backend in _backends(entry, stored):
+            if backend.service == request.service and request.datacenter in (
+                None,
+                backend.datacenter,
+            ):
+                return backend
+    raise foreign_entry(entry, "change it with `proconsul config write`, or delete it")
+
+
+def _backends(entry: kinds.HTTPRouteConfigEntry, stored: StoredEntries) -> list[SiteBackend]:
+    return [SiteBackend.named(name, stored) for name in sorted(backends_of(entry))]
+
+
+def _add_certificates(
+    plan: PublishPlan,
+    request: PublishRequest,
+    stored: StoredEntries,
+    ask_consent: Callable[[str], None],
+) -> None:
+    gateway = listeners.edge_gateway(stored)
+    listeners.check_listener(gateway, request.hosts)
+    chosen = {}
+    for host in request.hosts:
+        found = request.files or certificates.choose_certificate(
+            host, request.acme, stored, ask_consent
+        )
+        chosen[found.reference] = found
+    plan.certificates += chosen.values()
+    stage = plan.backend if request.files else plan.orders
+    for certificate in plan.certificates:
+        stage += certificates.plan_certificate(certificate, stored)
+    references = list(dict.fromkeys([*listeners.references_of(gateway), *chosen]))
+    plan.gateway[:0] = put(stored, listeners.with_certificates(gateway, references))
+
+
+def plan_succession(plan: PublishPlan, stored: StoredEntries) -> list[PlannedWrite]:
+    """Plans to delete the certificates that those of a plan replace, once these are issued."""
+    hosts = [route.host for route in plan.routes]
+    needed = {*hosts, *_hostnames(routes.edge_routes(stored))}
+    return [
+        *certificates.plan_retirement(hosts, stored, needed=needed, successors=plan.certificates)
+    ]
+
+
+def _hostnames(entries: Iterable[kinds.HTTPRouteConfigEntry]) -> set[str]:
+    return {name.lower() for entry in entries for name in entry.hostnames or ["*"]}
+
+
+def plan_withdrawal(
+    service: str, hosts: Collection[str], path: str, stored: StoredEntries
+) -> tuple[list[PlannedWrite], list[str]]:
+    """Returns the writes of `unpublish`, and the names of the operators' routes that keep it public.
+
+    No `hosts`, or no `path`, select all of the service's.
+    """
+    writes: list[PlannedWrite] = []
+    foreign = []
+    ended = {}
+    for entry in routes.edge_routes(stored):
+        has_service = any(backend.service == service for backend in _backends(entry, stored))
+        has_host = not hosts or _hostnames([entry]).intersection(("*", *hosts))
+        if not (has_service and has_host and (not path or routes.has_path(entry, path))):
+            continue
+        if route := SiteRoute.of(entry):
+            ended[entry.name] = route.host
+            writes += [delete(entry), *routes.plan_policy_removal(entry.name, stored)]
+        else:
+            foreign.append(entry.name)
+    left = [entry for entry in stored.all(kinds.HTTPRouteConfigEntry) if entry.name not in ended]
+    remaining: list[kinds.HTTPRouteConfigEntry | kinds.TCPRouteConfigEntry] = [
+        *left,
+        *stored.all(kinds.TCPRouteConfigEntry),
+    ]
+    at_edge = [entry for entry in remaining if EDGE_SERVICE in gateways_of(entry)]
+    writes += plan_backend_removal(
+        service,
+        stored,
+        at_edge={name for entry in at_edge for name in backends_of(entry)},
+        anywhere={name for entry in remaining for name in backends_of(entry)},
+    )
+    needed = _hostnames(entry for entry in left if EDGE_SERVICE in gateways_of(entry))
+    writes += certificates.plan_retirement({*hosts, *ended.values()}, stored, needed=needed)
+    return writes, foreign

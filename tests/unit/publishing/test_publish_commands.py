@@ -1,0 +1,221 @@
+"""`services publish` and `services unpublish` with a real agent, which has an edge but no Envoy."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.cli.main import main
+from proconsul.publishing.backends import SiteBackend, choose_backend
+from proconsul.publishing.changes import StoredEntries
+from proconsul.publishing.placement import EdgeInstance, Placement
+from proconsul.publishing.planner import plan_withdrawal
+from proconsul.testing.agent import DevAgent, running_agent
+from proconsul.util.command_errors import CommandError
+from tests.support.certs import TestAuthority
+
+# In this order, no entry is needed by a later one.
+KINDS = (
+    "http-route", "route-policy", "api-gateway", "acme-certificate", "inline-certificate",
+    "service-intentions", "service-resolver", "service-failover", "service-defaults", "jwt-provider",
+)  # fmt: skip
+CA = "-acme-directory https://127.0.0.1:1/dir"
+
+
+class Operator:
+    def __init__(self, agent: DevAgent, directory: Path) -> None:
+        self.client = agent.client
+        self.authority = TestAuthority(directory)
+        self._address = agent.address
+
+    def run(self, line: str, status: int = 0) -> str:
+        verb, *words = line.split()
+        flags = ["-wait=0s"] if verb == "publish" else []
+        output = io.StringIO()
+        with redirect_stdout(output), redirect_stderr(output):
+            code = main(["services", verb, "-http-addr", self._address, *flags, *words])
+        assert code == status, output.getvalue()
+        return output.getvalue()
+
+    def refused(self, line: str) -> str:
+        before = self.entries()
+        output = self.run(line, status=1)
+        assert self.entries() == before
+        return output
+
+    def files(self, *names: str, expired: bool = False) -> str:
+        files = self.authority.issue("".join(names), names, expired=expired)
+        return f"-cert-file {files.certificate} -key-file {files.key}"
+
+    def entries(self) -> set[str]:
+        found = {f"{kind}/{row['Name']}" for kind in KINDS for row in self.client.config.list(kind)}
+        return found | {
+            f"{row.source_name}>{row.destination_name}" for row in self.client.intention.list()
+        }
+
+    def write(self, kind: str, name: str, **fields: Any) -> None:
+        stored = self.client.config.get(kind, name) or {"Kind": kind, "Name": name}
+        stored.pop("Status", None)
+        assert self.client.config.put(stored | fields)
+
+
+@pytest.fixture(scope="module")
+def agent() -> Iterator[DevAgent]:
+    with running_agent({"default_intention_policy": "deny"}) as running:
+        native = [{"Service": name, "Connect": {"Native": True}} for name in ("web", "api")]
+        for service in ({"Service": "edge", "Kind": "api-gateway"}, *native):
+            body = {"Node": "n1", "Address": "127.0.0.1", "Service": service | {"Port": 1}}
+            running.client.catalog.register(body=body)
+        yield running
+
+
+@pytest.fixture
+def operator(agent: DevAgent, tmp_path: Path) -> Iterator[Operator]:
+    yield Operator(agent, tmp_path)
+    client = agent.client
+    for kind in KINDS:
+        for entry in client.config.list(kind):
+            client.config.delete(kind, entry["Name"])
+    for row in client.intention.list():
+        client.intention.delete_by_id(row.id)
+
+
+def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol(
+    operator: Operator,
+) -> None:
+    first = f"publish web -host a.shop.test -host b.shop.test {operator.files('*.shop.test')}"
+    operator.run(first)
+    assert not operator.run(first)
+    operator.run("publish api -host a.shop.test -path /api -rate-limit 5/s -datacenter dc1")
+    assert "Change" in operator.run("publish api -host a.shop.test -path /api -datacenter *")
+    everything = operator.entries()
+    operator.run("unpublish web -host b.shop.test")
+    assert everything - operator.entries() == {"http-route/b.shop.test"}
+    operator.run("unpublish web")
+    assert everything - operator.entries() == {
+        "http-route/a.shop.test",
+        "http-route/b.shop.test",
+        "edge>web",
+    }
+    operator.run("unpublish api")
+    assert operator.entries() == {"service-defaults/web", "service-defaults/api"}
+
+
+def test_a_dry_run_writes_nothing_and_shows_no_key_even_of_a_combined_file(
+    operator: Operator, tmp_path: Path
+) -> None:
+    files = operator.authority.issue("a", ["a.test"])
+    key = Path(files.key).read_text()
+    both = tmp_path / "both.pem"
+    both.write_text(Path(files.certificate).read_text() + key)
+    output = operator.run(f"publish web -host a.test -cert-file {both} -key-file {both} -dry-run")
+    assert "BEGIN CERTIFICATE" in output
+    assert "PRIVATE KEY" not in output
+    assert not operator.entries()
+
+
+def test_a_repeated_command_keeps_the_restrictions_that_it_does_not_name(
+    operator: Operator,
+) -> None:
+    keys = {"Remote": {"URI": "https://127.0.0.1:1/keys"}}
+    operator.write("jwt-provider", "login", JSONWebKeySet=keys)
+    line = f"publish web -host a.test {operator.files('a.test')}"
+    operator.run(f"{line} -jwt-provider login -rate-limit 9/m -cors-origin https://b.test")
+    assert not operator.run(line)
+    operator.run(f"{line} -jwt-provider none -rate-limit none -cors-origin none")
+    assert "login" not in str(operator.client.config.get("http-route", "a.test")["Rules"])
+    assert "route-policy/a.test" not in operator.entries()
+
+
+def test_the_entries_of_an_operator_are_neither_changed_nor_deleted(operator: Operator) -> None:
+    operator.client.intention.create(source_name="edge", destination_name="web", action="allow")
+    operator.run(f"publish web -host a.test -rate-limit 5/s {operator.files('a.test')}")
+    operator.write("route-policy", "a.test", RateLimit={"Requests": 7})
+    assert "An operator" in operator.refused("publish web -host a.test -rate-limit 6/s")
+    operator.write("api-gateway", "edge", Meta={"team": "ops"})
+    assert operator.run("unpublish web") == "==> Delete the http-route a.test\n"
+
+    operator.run("publish web -host a.test")
+    operator.write("http-route", "a.test", Hostnames=["a.test", "b.test"])
+    assert "stays public" in operator.refused("unpublish web")
+    assert "An operator" in operator.refused("publish api -host a.test -replace")
+    assert "already serves" in operator.refused("publish api -host b.test")
+    renewal = operator.run(f"publish web -host a.test {operator.files('a.test')}")
+    assert renewal.startswith("==> Change the inline-certificate")
+    assert "route" not in renewal
+
+
+def test_a_concurrent_edit_stops_the_plan(operator: Operator) -> None:
+    operator.run(f"publish web -host a.test {operator.files('a.test')}")
+    writes, _ = plan_withdrawal("web", (), "", StoredEntries(operator.client))
+    operator.write("http-route", "a.test", Hostnames=["b.test"])
+    with pytest.raises(CommandError, match="changed meanwhile"):
+        writes[0].apply(operator.client)
+
+
+def test_publishing_overrules_no_intention_and_surprises_no_caller(operator: Operator) -> None:
+    line = f"publish web -host a.test {operator.files('a.test')}"
+    operator.write("service-intentions", "web", Sources=[{"Name": "edge", "Action": "deny"}])
+    assert "denies" in operator.refused(line)
+    operator.write("service-intentions", "web", Sources=[{"Name": "api", "Action": "allow"}])
+    assert "calls of api" in operator.refused(line)
+    operator.write("service-defaults", "web", MaxInboundConnections=5)
+    assert "An operator" in operator.refused(f"{line} -protocol http")
+    operator.write("service-defaults", "web", Protocol="http")
+    public = {"Action": "allow", "HTTP": {"PathPrefix": "/public"}}
+    operator.write("service-intentions", "web", Sources=[{"Name": "*", "Permissions": [public]}])
+    assert "intention" not in operator.run(line)
+    assert "-replace" in operator.refused("publish api -host a.test")
+
+
+def test_consent_holds_for_later_hosts_but_not_for_another_ca(operator: Operator) -> None:
+    assert "-agree-to-terms" in operator.refused(f"publish web -host a.test {CA}")
+    operator.run(f"publish web -host a.test {CA} -agree-to-terms")
+    operator.run("publish web -host b.test")
+    assert operator.client.config.get("acme-certificate", "b.test")["Directory"] in CA
+    assert "-agree-to-terms" in operator.refused(f"publish web -host c.test {CA}2")
+
+
+def test_a_certificate_is_replaced_only_by_one_that_serves_all_its_hosts(
+    operator: Operator,
+) -> None:
+    line = "publish web -host a.test"
+    assert "not for a.test" in operator.refused(f"{line} {operator.files('*.a.test')}")
+    assert "expired" in operator.refused(f"{line} {operator.files('a.test', expired=True)}")
+    operator.run(f"{line} -host b.test {operator.files('a.test', 'b.test')}")
+    assert "Delete" not in operator.run(f"{line} {operator.files('a.test')}")
+    assert (
+        operator.run(f"{line} {operator.files('a.test', 'b.test', 'c.test')}").count("Delete") == 2
+    )
+    assert "Delete" not in operator.run(f"{line} -host b.test {CA} -agree-to-terms")
+
+
+@pytest.mark.parametrize(
+    ("homes", "failover", "expected"),
+    [
+        ({"dc1"}, None, ""),
+        ({"dc2"}, None, "dc2"),
+        ({"dc2", "dc3"}, {"Datacenters": ["dc2", "dc3"]}, ""),
+        ({"dc2"}, {"Separate": ["dc2"]}, "dc2"),
+        ({"dc2"}, {"Separate": ["dc1"]}, "dc2"),
+        ({"dc1", "dc2"}, {"Datacenters": ["dc2"]}, None),
+        (set(), {}, None),
+    ],
+)
+def test_the_command_never_guesses_among_namesakes(
+    operator: Operator, homes: set[str], failover: dict[str, Any] | None, expected: str | None
+) -> None:
+    if failover is not None:
+        operator.write("service-failover", "web", Mode="nearest", **failover)
+    placement = Placement([EdgeInstance("dc1", "n1", "", False)], homes, claimants={"shop1"})
+    stored = StoredEntries(operator.client)
+    if expected is None:
+        with pytest.raises(CommandError, match="-datacenter"):
+            choose_backend("web", placement, stored)
+    else:
+        assert choose_backend("web", placement, stored) == SiteBackend("web", expected)
