@@ -17,7 +17,8 @@ from proconsul.domain.mesh.config_entries.http_route import (
     HTTPRouteRule,
     HTTPValueMatch,
 )
-from proconsul.domain.mesh.edge.binding import ANY_HOST, ListenerBinding, shared_hostnames
+from proconsul.domain.mesh.edge.binding import ListenerBinding, shared_hostnames
+from proconsul.domain.mesh.edge.hostnames import ANY_HOST
 from proconsul.domain.mesh.edge.precedence import Candidate, route_table
 
 _EVERY_REQUEST = HTTPMatch(path=HTTPPathMatch("prefix", "/"))

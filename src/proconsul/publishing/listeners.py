@@ -12,7 +12,7 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayListener,
 )
 from proconsul.domain.mesh.config_entries.status import ResourceReference
-from proconsul.domain.mesh.edge.binding import hostname_covers
+from proconsul.domain.mesh.edge.hostnames import hostname_covers
 from proconsul.publishing.changes import MARK, StoredEntries, foreign_entry, is_same
 from proconsul.util.defaults import EDGE_HTTP_PORT, EDGE_HTTPS_PORT
 

@@ -22,10 +22,10 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
+from proconsul.domain.mesh.edge.hostnames import hostname_covers, listener_pattern
 
 RouteEntry = HTTPRouteConfigEntry | TCPRouteConfigEntry
 
-ANY_HOST = "*"
 LISTENER_PROTOCOLS = {HTTP_ROUTE: "http", TCP_ROUTE: "tcp"}
 BACKEND_PROTOCOLS = {HTTP_ROUTE: ("http", "http2", "grpc"), TCP_ROUTE: ("tcp",)}
 
@@ -187,7 +187,7 @@ def shared_hostnames(listener: APIGatewayListener, route: RouteEntry) -> tuple[s
     """Returns the sorted intersection of their hostnames. It is empty if their protocols differ."""
     if listener.protocol != LISTENER_PROTOCOLS[route.KIND]:
         return ()
-    accepted = listener.hostname.lower() or ANY_HOST
+    accepted = listener_pattern(listener)
     if isinstance(route, TCPRouteConfigEntry) or not route.hostnames:
         return (accepted,)
     shared = set()
@@ -197,16 +197,6 @@ def shared_hostnames(listener: APIGatewayListener, route: RouteEntry) -> tuple[s
         elif hostname_covers(hostname, accepted):
             shared.add(accepted)
     return tuple(sorted(shared))
-
-
-def hostname_covers(pattern: str, hostname: str) -> bool:
-    """Returns True if `pattern` accepts every host that `hostname` does. Both are in lower case.
-
-    A wildcard stands for one or more labels: "*.a.test" covers "x.y.a.test", but not "a.test".
-    """
-    if pattern.startswith("*."):
-        return hostname.endswith(pattern[1:])
-    return pattern in (ANY_HOST, hostname)
 
 
 def _bind_listener(

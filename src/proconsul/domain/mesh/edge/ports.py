@@ -13,8 +13,8 @@ from proconsul.domain.mesh.config_entries.gateway_policy import (
     REDIRECT_NEVER,
     GatewayPolicyConfigEntry,
 )
-from proconsul.domain.mesh.edge.binding import ANY_HOST, GatewayBinding, ListenerBinding
-from proconsul.domain.mesh.edge.precedence import patterns_for
+from proconsul.domain.mesh.edge.binding import GatewayBinding, ListenerBinding
+from proconsul.domain.mesh.edge.hostnames import ANY_HOST, most_specific, patterns_for
 
 HTTPS_PORT = 443
 UNREDIRECTED_PATH = "/.well-known/acme-challenge/"
@@ -57,7 +57,7 @@ def redirect_table(ports: Ports, port: int, policy: GatewayPolicyConfigEntry) ->
 
 def redirect_of(table: Mapping[str, int], host: str) -> int:
     """Returns the port to which a host in lower case is redirected, or 0. The most specific key decides."""
-    return next((table[pattern] for pattern in patterns_for(host) if pattern in table), 0)
+    return table.get(most_specific(table, host), 0)
 
 
 def _hostnames(listeners: Sequence[ListenerBinding]) -> set[str]:

@@ -24,7 +24,8 @@ from proconsul.domain.mesh.config_entries.http_route import (
     HTTPRouteRule,
     HTTPValueMatch,
 )
-from proconsul.domain.mesh.edge.binding import ANY_HOST, CheckedRoute, ListenerBinding
+from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
+from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
 
 _PATH_RANKS = {"exact": 0, "regex": 1, "prefix": 2}
 
@@ -67,13 +68,13 @@ def route_table(listeners: Iterable[ListenerBinding]) -> RouteTable:
     A host belongs to the most specific listener alone. Within that listener, the routes of its most
     specific hostname come first, and those of wider hostnames follow.
     """
-    by_hostname = {binding.listener.hostname.lower() or ANY_HOST: binding for binding in listeners}
+    by_hostname = {listener_pattern(binding.listener): binding for binding in listeners}
     table: RouteTable = {}
     for accepted, binding in by_hostname.items():
         declared = _by_declared_hostname(binding, accepted)
         for domain in sorted({accepted, *declared}):
-            patterns = list(patterns_for(domain))
-            if next(filter(by_hostname.__contains__, patterns), None) == accepted:
+            if most_specific(by_hostname, domain) == accepted:
+                patterns = patterns_for(domain)
                 table[domain] = [each for key in patterns for each in declared.get(key, ())]
     return table
 
@@ -83,8 +84,8 @@ def find_candidate(table: RouteTable, request: EdgeRequest) -> Candidate | None:
 
     Raises `RegexpError` for an expression that is too large for us, though not for Envoy.
     """
-    patterns = patterns_for(request.host.lower().removesuffix("."))
-    candidates = next((table[pattern] for pattern in patterns if pattern in table), [])
+    host = request.host.lower().removesuffix(".")
+    candidates = table.get(most_specific(table, host), [])
     return next((each for each in candidates if _accepts(each.match, request)), None)
 
 
@@ -124,15 +125,6 @@ def _by_declared_hostname(binding: ListenerBinding, accepted: str) -> RouteTable
             for hostname in set(map(str.lower, entry.hostnames or [accepted])):
                 declared[hostname] += candidates
     return {hostname: sorted(candidates, key=_rank) for hostname, candidates in declared.items()}
-
-
-def patterns_for(hostname: str) -> Iterator[str]:
-    """Yields the patterns that cover a name or a wildcard, the most specific one first."""
-    if hostname != ANY_HOST:
-        yield hostname
-    labels = hostname.removeprefix("*.").split(".")
-    for start in range(1, len(labels) + 1):
-        yield ".".join(("*", *labels[start:]))
 
 
 def _rank(candidate: Candidate) -> tuple[int | str, ...]:

@@ -25,7 +25,8 @@ from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyCon
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
-from proconsul.domain.mesh.edge.binding import ANY_HOST, CheckedRoute, ListenerBinding, gateways_of
+from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
+from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
 from proconsul.domain.mesh.edge.ports import (
     UNREDIRECTED_PATH,
     listeners_by_port,
@@ -37,7 +38,6 @@ from proconsul.domain.mesh.edge.precedence import (
     Candidate,
     EdgeRequest,
     find_candidate,
-    patterns_for,
     route_table,
 )
 from proconsul.domain.mesh.edge.tokens import required_token
@@ -90,8 +90,8 @@ class _Tracer:
             reason = f"has no {request.scheme} listener on port {request.port}"
             self._fail("listener", causes.NO_LISTENER, reason + (known and f", but {known}"))
             return None
-        by_hostname = {bound.listener.hostname.lower() or ANY_HOST: bound for bound in listeners}
-        bound = next(filter(None, map(by_hostname.get, patterns_for(request.host))), listeners[0])
+        by_hostname = {listener_pattern(bound.listener): bound for bound in listeners}
+        bound = by_hostname.get(most_specific(by_hostname, request.host), listeners[0])
         self.requests.append(request)
         reason = (
             f"{self._gateway}/{bound.listener.name} takes {request.scheme} on port {request.port}."

@@ -19,8 +19,7 @@ from proconsul.domain.mesh.config_entries.certificates import (
     FileSystemCertificateConfigEntry,
     InlineCertificateConfigEntry,
 )
-from proconsul.domain.mesh.edge.binding import ANY_HOST
-from proconsul.domain.mesh.edge.precedence import patterns_for
+from proconsul.domain.mesh.edge.hostnames import ANY_HOST, listener_pattern, most_specific
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.resources import XdsResource
@@ -109,14 +108,13 @@ def group_server_names(listeners: Sequence[ServedListener]) -> list[NameGroup]:
     """
     by_hostname: dict[str, int] = {}
     for number, served in enumerate(listeners):
-        by_hostname.setdefault(served.listener.hostname.lower() or ANY_HOST, number)
+        by_hostname.setdefault(listener_pattern(served.listener), number)
     secrets = [_secrets_by_name(served.certificates) for served in listeners]
     groups: dict[tuple[int, tuple[str, ...], bool], list[str]] = {}
     for name in sorted(set(by_hostname).union(*secrets)):
         if name == ANY_HOST or is_valid_sni(name.removeprefix("*.")):
-            patterns = list(patterns_for(name))
-            owner = next((by_hostname[key] for key in patterns if key in by_hostname), 0)
-            shown = next(secrets[owner][key] for key in patterns if key in secrets[owner])
+            owner = by_hostname.get(most_specific(by_hostname, name), 0)
+            shown = secrets[owner][most_specific(secrets[owner], name)]
             groups.setdefault((owner, shown, name == ANY_HOST), []).append(name)
     return [
         NameGroup(listeners[owner].listener, shown, [] if is_default else names)

@@ -18,9 +18,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 )
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
-from proconsul.domain.mesh.edge.binding import ANY_HOST
+from proconsul.domain.mesh.edge.hostnames import ANY_HOST, most_specific
 from proconsul.domain.mesh.edge.ports import UNREDIRECTED_PATH
-from proconsul.domain.mesh.edge.precedence import patterns_for
 from proconsul.mesh.envoy.resources import pack
 from proconsul.mesh.envoy.routes import header_matcher
 
@@ -54,7 +53,7 @@ def add_challenges(routes: RouteConfiguration, thumbprints: Mapping[str, str]) -
     if thumbprints and ANY_HOST not in hosts:
         hosts[ANY_HOST] = routes.virtual_hosts.add(name=ANY_HOST, domains=[ANY_HOST])
     for hostname, thumbprint in sorted(thumbprints.items()):
-        host = next(hosts[pattern] for pattern in patterns_for(hostname) if pattern in hosts)
+        host = hosts[most_specific(hosts, hostname)]
         for route in _challenge_routes(hostname, thumbprint):
             host.routes.insert(0, route)
 

@@ -12,8 +12,8 @@ from envoy.config.route.v3.route_components_pb2 import (
 )
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
+from proconsul.domain.mesh.edge.hostnames import most_specific
 from proconsul.domain.mesh.edge.ports import HTTPS_PORT, UNREDIRECTED_PATH, redirect_of
-from proconsul.domain.mesh.edge.precedence import patterns_for
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 
 
@@ -24,7 +24,7 @@ def add_redirects(routes: RouteConfiguration, targets: Mapping[str, int]) -> Non
     added: dict[tuple[int, str], list[str]] = {}
     for domain in sorted(targets.keys() - existing.keys()):
         if targets[domain] and domain and domain.isprintable():
-            hidden = next(filter(existing.__contains__, patterns_for(domain)), "")
+            hidden = most_specific(existing, domain)
             added.setdefault((targets[domain], hidden), []).append(domain)
     for (port, hidden), domains in added.items():
         routes.virtual_hosts.append(existing.get(hidden, VirtualHost()))
