@@ -54,10 +54,16 @@ def test_only_the_named_branch_serves_the_site_through_its_tunnel(tmp_path: Path
 
         assert "works at s1" in hub.run(f"{with_files} -datacenter shop1")
         assert hub.run(f"{curl}[1-20]") == "shop1:8080" * 20
+        status, _ = hub.shell.tries("proconsul status -dir own", SLOW_S)
+        assert re.search("API gateway edge +1 of 1 healthy.* https://shop.example.com", status)
+        assert not re.search("(?m)^[!~] +(backend|api-gateway|API gateways) ", status), status
+        assert "web in shop1" in hub.run("proconsul mesh why https://shop.example.com/")
         assert "shop" not in hub.run(CHAIN)
         assert not shop.run("proconsul config list -kind inline-certificate")
         shop.run("proconsul maint -enable -service web")
         hub.until(curl, "no healthy upstream")
+        status, _ = hub.shell.tries("proconsul status -dir own", SLOW_S)
+        assert re.search("! +backend .*maintenance", status), status
         assert "shop2" not in hub.run(f"{curl}[1-20]")
         assert "does not work yet" in hub.shell.tries(f"{publish} -wait 1s", SLOW_S)[0]
 
