@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ import pytest
 
 from proconsul.dev.ports import free_port
 from tests.interop.extension_support import Callees, teapot_module
-from tests.interop.test_envoy_sidecars import Mesh, status, status_on, wait
+from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on, wait
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 
 pytestmark = pytest.mark.peer
@@ -71,6 +71,18 @@ def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) ->
     forged = {"x-forwarded-client-cert": "By=a;Hash=0;URI=spiffe://a/ns/default/dc/dc1/svc/admin"}
     assert status(mesh.port, "/", **forged) == 201
     assert status_on(connection) == 200
+
+
+def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: ExtendedMesh) -> None:
+    denial = 'call:respond({[":status"] = "401"}, "")'
+    script = f'call:body() if call:headers():get("key"):lower() ~= "right" then {denial} end'
+    mesh.extend(lua(script, required=True))
+    wait(lambda: status(mesh.port, key="wrong") == 401)
+    assert status(mesh.port, key="right") == 200
+    assert status(mesh.port) == 500
+    with closing(Connection("127.0.0.1", mesh.port, timeout=20)) as connection:
+        connection.request("GET", "/", body="The script has to wait for this.")
+        assert connection.getresponse().status == 500
 
 
 def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:

@@ -13,7 +13,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import IssuedCert
-from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
+from proconsul.domain.mesh.config_entries.messages import (
+    ConfigEntryResponse,
+    IndexedConfigEntries,
+    ServiceConfigResponse,
+)
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.peering.requests import IndexedTrustBundles
 from proconsul.mesh.envoy.names import service_sni, source_hint
@@ -33,6 +37,7 @@ from tests.interop.peer_callers_support import (
     exporting,
     sni,
 )
+from tests.support.extension_entries import lua
 
 NEITHER = (False, False)
 BOTH = (True, True)
@@ -211,6 +216,34 @@ async def test_only_our_gateway_says_which_peer_has_called(tmp_path: Path) -> No
             (f'O=\\"\\;URI={stolen}\\,', ""),
         ):
             assert await through_consul(as_consul_describes(evil.id("web"), subject, rest)) == 403
+
+
+async def test_an_extension_learns_the_name_of_a_peers_caller_only_from_our_gateway(
+    tmp_path: Path,
+) -> None:
+    script = lua("""
+        local caller = call:streamInfo():dynamicMetadata():get("consul")
+        call:headers():add("x-caller", caller["service"] .. "@" .. caller["trust-domain"])
+    """)
+
+    def prepare(cluster: Exporter) -> None:
+        extensions = [c.EnvoyExtension(script["Name"], True, script["Arguments"])]
+        http = ServiceConfigResponse(proxy_config={"protocol": "http"}, envoy_extensions=extensions)
+        cluster.servers.set(f"{methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG} api", http)
+        cluster.intend(allow("shop"), allow("web", "acme"))
+
+    async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "api")) as cluster:
+        acme = cluster.acme
+        claim = as_consul_describes(acme.id("admin"))
+        forged = {"x_forwarded_client_cert": claim, "x_proconsul_received_cert": claim}
+        for leaf, name, caller in (
+            (acme.leaf("web"), sni("api", "acme"), f"web@{acme.domain}"),
+            (cluster.ours.leaf("shop"), LOCAL_API, f"shop@{DOMAIN}"),
+        ):
+            await cluster.until(partial(cluster.status, leaf, name), 200)
+            assert f"x-caller: {caller}" in (await cluster.fetch(leaf, name, **forged))[1]
+        # Past the gateway, the script fails for want of a name.
+        assert await cluster.status(acme.leaf("web"), sni("api", "acme"), "api", **forged) == 500
 
 
 async def test_a_bad_trust_bundle_affects_only_its_own_peer(

@@ -16,6 +16,7 @@ from proconsul.pki import certs
 from tests.e2e.calls.clients import HOST, URL_PREFIX
 from tests.e2e.calls.entries import EXPORTS, LINKED, PEER, Fields, listeners, sources
 from tests.e2e.calls.plan import ALL_SERVICES, CANARY, EXTERNAL, SERVICES, SPARE, TWINS
+from tests.support.extension_entries import lua, override
 
 LEFT_OUT = {
     r".*(?<!Certificates)\.(Kind|CreateIndex|ModifyIndex|Precedence|ParsedFromCheck|Legacy\w+)"
@@ -26,7 +27,6 @@ LEFT_OUT = {
     r".*\.(SamenessGroup|CaCertificateProviderInstance|Defaults\.(Name|Peer))": (
         "The fields that are refused, such as `SamenessGroup`"
     ),
-    r".*\.EnvoyExtensions\..*": "`EnvoyExtensions`, of which authorizers close connections on purpose",
     r".*\.Defaults\.Envoy\w+JSON": (
         "Envoy's JSON as the default of all upstreams, which would give them one port or destination"
     ),
@@ -84,6 +84,12 @@ _EXPOSE = {
         {"ListenerPort": 9100, "Path": "/metrics", "LocalPathPort": 9101, "Protocol": "http2"}
     ],
 }
+_EXTENSIONS = [
+    lua(ProxyType="connect-proxy") | {"ConsulVersion": ">= 1.16", "EnvoyVersion": ">= 1.26"},
+    lua(ProxyType="connect-proxy", Listener="outbound", required=True),
+    override("outbound cluster", "/per_connection_buffer_limit_bytes", 65536),
+]
+"""None is a guard, since a new guard closes connections on purpose."""
 _TRANSPARENT = {
     "Mode": "transparent",
     "TransparentProxy": {"OutboundListenerPort": 15002, "DialedDirectly": True},
@@ -154,6 +160,7 @@ def _proxy_defaults() -> list[Change]:
             MutualTLSMode="permissive",
             MeshGateway={"Mode": "remote"},
             Expose=_EXPOSE,
+            EnvoyExtensions=_EXTENSIONS,
             AccessLogs={"Enabled": True, "DisableListenerLogs": True, "JSONFormat": '{"a": "b"}'},
         ),
         Change("AccessLogs to a file", ["global"], {"AccessLogs": to_file}),
@@ -201,6 +208,7 @@ def _service_defaults() -> list[Change]:
             BalanceInboundConnections="exact_balance",
         ),
         *_each(HTTP, ours_only=True, MaxRequestHeadersKB=96),
+        *_each([*ALL_SERVICES, *_CALLERS], EnvoyExtensions=_EXTENSIONS),
         Change("Protocol", ["ext-rpc"], {"Protocol": "http2"}),
         Change("UpstreamConfig.Defaults", _CALLERS, {"UpstreamConfig": {"Defaults": upstream}}),
         Change("UpstreamConfig.Overrides", _CALLERS, {"UpstreamConfig": defaults}),

@@ -71,12 +71,15 @@ def _check_with_envoy_types(extensions: Sequence[EnvoyExtension], service: str |
         describe_invalid,
         parse_arguments,
     )
+    from proconsul.domain.mesh.config_entries.extensions.programs import WasmArguments
     from proconsul.mesh.envoy.extensions.apply import check_arguments
 
     for index, extension in enumerate(extensions):
         try:
             arguments = parse_arguments(extension)
             check_arguments(arguments)
+            if isinstance(arguments, WasmArguments):
+                arguments.check_download()
             if arguments.callee and arguments.callee.target.service.name == service:
                 raise ValueError("a service cannot be its own target, so name another or a URI")
         except ValueError as error:

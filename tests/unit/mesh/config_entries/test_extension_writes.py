@@ -164,3 +164,14 @@ def test_constraints_mean_what_they_do_in_go_version() -> None:
     excluding = ("1.40", "< 1.40.2", "~> 1.39.0", "~> 1.41", ">= 1, < 1.5", "= 1.40.2-dev")
     assert [text for text in fitting + excluding if satisfies((1, 40, 2), text)] == list(fitting)
     assert not satisfies((), "< 2")
+
+
+async def test_a_download_may_not_keep_the_earlier_listener_for_long(server: Any) -> None:
+    def download(retries: int) -> dict[str, Any]:
+        uri = {"Service": {"Name": "files"}, "URI": "https://files/a.wasm"}
+        remote = {"HttpURI": uri, "SHA256": "0" * 64, "RetryPolicy": {"NumRetries": retries}}
+        return defaults("db", wasm({"Remote": remote}))
+
+    await write(server, OPERATOR, download(10))
+    with pytest.raises(InvalidEntryError, match="may delay new authorizers"):
+        await write(server, OPERATOR, download(1000))

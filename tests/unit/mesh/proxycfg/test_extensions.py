@@ -181,3 +181,22 @@ async def test_the_built_in_proxy_accepts_no_calls_that_need_an_authorizer() -> 
     for extension, listens in ((lua(), True), (authz(), False)):
         service = AgentService.from_raw({"Proxy": {"EnvoyExtensions": [extension]}})
         assert bool(from_registration(service).public) is listens
+
+
+async def test_a_registration_cannot_keep_an_extension_that_was_removed(pods: Pods) -> None:
+    await pods.put(defaults("db", lua("kept()")))
+    copy = c.EnvoyExtension("builtin/lua", arguments=lua("kept()")["Arguments"])
+    newest = await pods.start(db(envoy_extensions=[copy]))
+    assert b"kept()" in named(newest["db"]).body
+    await pods.put(defaults("db"))
+    assert b"kept()" not in named(newest["db"]).body
+
+
+async def test_a_new_timeout_or_spelling_of_an_authorizer_ends_no_chain(pods: Pods) -> None:
+    await pods.put(defaults("db", authz("Grpc", {"URI": ":1"})))
+    newest = await pods.start(db())
+    before = next_listener(named(newest["db"]).body, None, 1).record
+    tuned = authz("Grpc", {"uri": ":1", "Timeout": "3s"}, ProxyType="connect-proxy")
+    await pods.put(defaults("db", tuned))
+    after = next_listener(named(newest["db"]).body, before, 2).record
+    assert {chain.name for chain in before.chains} < {chain.name for chain in after.chains}

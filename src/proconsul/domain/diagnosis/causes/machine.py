@@ -141,7 +141,7 @@ PROXY_FAILS = Cause(
 PROXY_INCOMPLETE = Cause(
     "local-proxy-incomplete",
     Component.PROXY,
-    Severity.CRITICAL,
+    Severity.WARNING,
     "A part of a proxy's configuration, such as an Envoy extension, is left out.",
     investigate("correct the config entry or the registration; the agent's log has all reasons"),
 )

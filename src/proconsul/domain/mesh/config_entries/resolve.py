@@ -212,7 +212,10 @@ def _upstream_configs(
 
 
 def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> NodeService:
-    """The registration completed by `defaults`. What it sets itself stays."""
+    """The registration completed by `defaults`. What it sets itself stays.
+
+    Only its extensions are replaced, or a service could keep one that the operator has removed.
+    """
     if defaults is None:
         return service
     proxy = service.proxy
@@ -237,7 +240,7 @@ def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> Node
         expose=expose,
         access_logs=UNSET if logs == AccessLogs() else logs,
         upstreams=upstreams,
-        envoy_extensions=defaults.envoy_extensions or proxy.envoy_extensions,
+        envoy_extensions=defaults.envoy_extensions or UNSET,
     )
     if not service.is_gateway:
         settings = _transparent(proxy.transparent_proxy, defaults.transparent_proxy)

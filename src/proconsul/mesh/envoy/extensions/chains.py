@@ -125,16 +125,14 @@ def _extend(chain: FilterChain, extension: PlannedExtension, bytes_max: int) -> 
         )
     elif _protocol(chain) == HTTP:
         _add_http_filter(chain, added, settings)
-        if (
-            extension.name == EXT_AUTHZ
-        ):  # A retired chain would lose the cluster, and deny for ever.
+        if extension.name == EXT_AUTHZ:
+            # A retired chain would lose the cluster, and deny for ever.
             _add_leases(chain, holding(extension.cluster))
     else:
         index = added.place.index_in([row.name for row in chain.filters])
         chain.filters.insert(index, network_filter(added.name, settings))
-        if (
-            extension.name == EXT_AUTHZ
-        ):  # Envoy asks at the first byte, and a service may speak first.
+        if extension.name == EXT_AUTHZ:
+            # Envoy asks at the first byte, and a service may speak first.
             connect_after_data(chain.filters)
 
 
@@ -146,8 +144,8 @@ def _add_log(chain: FilterChain, log: AccessLog) -> None:
 
 
 def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message) -> None:
-    caller = _caller_metadata()
     for manager in edit_configs(chain.filters, HttpConnectionManager):
+        caller = _caller_metadata(_caller_header(chain, manager))
         filters = manager.http_filters
         names_caller = manager.forward_client_cert_details == manager.SANITIZE_SET
         if names_caller and caller not in filters[:1]:
@@ -159,14 +157,22 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
 
 
+def _caller_header(chain: FilterChain, manager: HttpConnectionManager) -> str:
+    """Returns the header that describes the caller. Only our gateways can use a peer's chain."""
+    hints = chain.filter_chain_match.application_protocols
+    is_for_peer = any(hint.startswith(forwarding.gateway_hint("")) for hint in hints)
+    has_copy = bool(manager.early_header_mutation_extensions)
+    return forwarding.RECEIVED_CERT if is_for_peer and has_copy else forwarding.CLIENT_CERT
+
+
 @cache
-def _caller_metadata() -> HttpFilter:
+def _caller_metadata(header_name: str) -> HttpFilter:
     """Returns the filter that splits the caller's SPIFFE ID. Without one, it sets no metadata."""
     part = f"({forwarding.SEGMENT})"
     header = forwarding.header_pattern(f"spiffe://{part}/ns/{part}/dc/{part}/svc/{part}")
     config = header_to_metadata_pb2.Config()
     for group, key in enumerate(("trust-domain", "namespace", "datacenter", "service"), 1):
-        pair = config.request_rules.add(header=forwarding.CLIENT_CERT).on_header_present
+        pair = config.request_rules.add(header=header_name).on_header_present
         pair.metadata_namespace = CALLER_METADATA
         pair.key = key
         pair.regex_value_rewrite.pattern.regex = f"^(?:{header}|.*)$"

@@ -39,6 +39,19 @@ from proconsul.mesh.envoy.resources import pack
 CALLER_METADATA = "consul"
 """The namespace of the dynamic metadata that name the caller."""
 _AUTHZ_STATISTICS = "response"
+_DENY_ON_ERROR = """
+local handler = envoy_on_request
+if handler then
+  function envoy_on_request(request)
+    local has_finished, problem = pcall(handler, request)
+    if not has_finished then
+      request:logErr(tostring(problem))
+      request:respond({[":status"] = "500"}, "")
+    end
+  end
+end
+"""
+"""It follows a required script. Envoy passes a request on after an error, which a caller may provoke."""
 
 
 class ChainAddition(NamedTuple):
@@ -57,6 +70,8 @@ def addition_of(
     """Returns the filters for valid arguments. `cluster` leads to their callee. Raises ValueError."""
     match arguments:
         case programs.LuaArguments(script=script):
+            if is_mandatory:  # In a function, the script may return, and keeps its line numbers.
+                script = f"(function(...) {script}\nend)(){_DENY_ON_ERROR}"
             return ChainAddition("lua", http=Lua(default_source_code={"inline_string": script}))
         case programs.WasmArguments():
             plugin = _plugin(arguments.plugin_config, cluster, fails_open=not is_mandatory)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.base import encode
@@ -18,6 +18,9 @@ from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 
 _DIGEST_BYTES = 12
+_TUNING = ("timeout_ns", "retry_policy", "stat_prefix", "status_on_error")
+"""These arguments do not decide who may call, so their change closes no connection."""
+_OF_SCOPE = ("proxy_type", "listener", "listener_type")
 
 
 class PlannedExtension(Struct, frozen=True):
@@ -26,7 +29,7 @@ class PlannedExtension(Struct, frozen=True):
     name: str
     scope: ExtensionScope
     digest: str
-    """A hash of the name and the arguments."""
+    """A hash of the name and of the arguments that can decide about a call."""
     arguments: ExtensionArguments | None = None
     problem: str = ""
     cluster: str = ""
@@ -94,5 +97,15 @@ def _parse(extension: EnvoyExtension) -> PlannedExtension:
         # Consul has accepted it, and its proxies may reject calls with it.
         scope = replace(scope, is_mandatory=scope.is_mandatory or name in FILTERS)
         return PlannedExtension(name, scope, name, problem=str(error))
-    digest = digest_of(encode(EnvoyExtension(name, arguments=extension.arguments)), _DIGEST_BYTES)
+    digest = digest_of(encode([name, _decisive(arguments)]), _DIGEST_BYTES)
     return PlannedExtension(name, scope, digest, arguments)
+
+
+def _decisive(value: object) -> object:
+    """Empty fields are left out, so that a release with a further argument gets the same digest."""
+    if isinstance(value, list):
+        return list(map(_decisive, value))
+    if not isinstance(value, Struct):
+        return value
+    fields = ((name, _decisive(item)) for name, item in asdict(value).items())
+    return {name: item for name, item in fields if item and name not in _TUNING + _OF_SCOPE}

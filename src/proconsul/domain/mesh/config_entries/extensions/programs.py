@@ -21,6 +21,9 @@ from proconsul.domain.mesh.config_entries.extensions.arguments import (
 )
 from proconsul.domain.mesh.config_entries.extensions.scope import HTTP, INBOUND, OUTBOUND, TCP
 
+DOWNLOAD_S_MAX = 120
+"""During a download, Envoy keeps the earlier listener, with its authorizers and its intentions for TCP."""
+
 
 class LuaArguments(FilterArguments, frozen=True):
     """Consul reads `Listener`, and its manual names `ListenerType`, so both work."""
@@ -64,6 +67,15 @@ class WasmDownload(ArgumentBlock, frozen=True):
     http_uri: WasmUri = field(default=WasmUri(), name="HttpURI")
     sha256: str = field(default="", name="SHA256")
     retry_policy: ExtensionRetries | None = None
+
+    @property
+    def longest_s(self) -> float:
+        """An upper bound for all attempts and the pauses between them."""
+        policy = self.retry_policy or ExtensionRetries()
+        retries = policy.num_retries or 1
+        pauses = policy.retry_back_off
+        pause_ns = pauses.max_interval_ns or 10 * pauses.base_interval_ns
+        return ((retries + 1) * self.http_uri.timeout_ns + retries * pause_ns) / SECOND_NS
 
     @override
     def problems(self) -> Iterator[str]:
@@ -131,6 +143,15 @@ class WasmArguments(FilterArguments, frozen=True):
     def callee(self) -> ExtensionCallee | None:
         remote = self.plugin_config.vm_config.code.remote
         return ExtensionCallee(ExtensionTarget(remote.http_uri.service), HTTP) if remote else None
+
+    def check_download(self) -> None:
+        """Raises ValueError if it may take too long. An entry that Consul has stored still works."""
+        remote = self.plugin_config.vm_config.code.remote
+        if remote and remote.longest_s > DOWNLOAD_S_MAX:
+            raise ValueError(
+                f"the download may delay new authorizers and intentions for {remote.longest_s:.0f}s, "
+                f"and the limit is {DOWNLOAD_S_MAX}s: lower Timeout, NumRetries or MaxInterval"
+            )
 
     @override
     def problems(self) -> Iterator[str]:
