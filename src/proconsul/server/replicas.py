@@ -12,6 +12,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.entry import DELETE, UPSERT_WITH_STATUS_CAS
 from proconsul.domain.requirements import guarded_needs, requirements
 from proconsul.raft.node import RaftNode
 from proconsul.state.errors import StateError
@@ -25,6 +26,8 @@ _REPLICATED = frozenset({
     MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS,
 })  # fmt: skip
 """Secondaries copy these rows. An older one may drop a field, and later treat its copy as current."""
+_ADDING_NO_SETTING = (DELETE, UPSERT_WITH_STATUS_CAS)
+"""An older secondary must not prevent these operations. The second one precedes each renewal by ACME."""
 
 
 class ReplicaTracker:
@@ -75,7 +78,7 @@ class ReplicaTracker:
             return None
         sets = [self.current()]
         needs = guarded_needs(found)
-        is_copied = type_ in _REPLICATED and getattr(request, "op", "") != "delete"
+        is_copied = type_ in _REPLICATED and getattr(request, "op", "") not in _ADDING_NO_SETTING
         if needs and is_copied and self._identity.is_primary:
             sets += self._our_secondaries()
         for servers in sets:

@@ -159,9 +159,15 @@ class ConfigEntryReads:
 def _get_certificate(
     store: Store, name: str, authorizer: Authorizer
 ) -> QueryResult[c.ConfigEntry | None]:
-    """The watch covers all entries, since the change of a gateway can reveal or hide the key."""
+    """Any gateway can reveal a hidden key, but only those that refer to a key can hide it."""
     index, entry, watch = store.config_entries.get(c.INLINE_CERTIFICATE, name)
-    return QueryResult(index, entry and _shown_certificates(store, [entry], authorizer)[0], watch)
+    if entry is None:
+        return QueryResult(index, None, watch)
+    (served,) = with_gateways([entry], store.tables.config_entries.values())
+    if served.can_read(authorizer):
+        keys = [(entry.KIND, name), *((c.API_GATEWAY, gateway) for gateway in served.gateways)]
+        watch = store.config_entries.read(lambda find: [find(*key) for key in keys]).watch
+    return QueryResult(index, served.shown_to(authorizer), watch)
 
 
 def _shown_certificates(

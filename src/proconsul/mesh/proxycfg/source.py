@@ -379,6 +379,9 @@ class ProxySource:
         service = self._registered(proxy_id)
         if not authorizer.service_write(_represented(service)):
             raise ProxyDeniedError("permission denied")
+        # Private keys are read with the registration's token, so the servers never check this one.
+        if service.kind == API_GATEWAY and not authorizer.mesh_read():
+            raise ProxyDeniedError('permission denied: an API gateway also needs mesh = "read"')
         return service
 
     def _registered(self, proxy_id: str) -> NodeService:

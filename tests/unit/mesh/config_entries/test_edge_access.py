@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import opaque
+from proconsul.mesh.config_entries import reads
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc import methods
 from proconsul.server.streaming.publisher import EventPublisher
@@ -28,6 +30,7 @@ from proconsul.util.steps import run_to_completion
 from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, JWT, TCP_ROUTE, inline_certificate
 from tests.support.promotion_support import MASTER
 from tests.support.single_server import call, error_of, leading_server, new_token
+from tests.support.waiting import until
 
 KIND = c.INLINE_CERTIFICATE
 CERTIFICATE = inline_certificate()
@@ -119,6 +122,26 @@ async def test_waiting_readers_gain_and_lose_the_key_with_the_reference(server: 
             )
         assert bool(response.entry.private_key) == bool(event.upserts) == has_key
     subscription.close()
+
+
+async def test_a_gateway_gets_its_key_in_any_spelling_and_other_writes_do_not_wake_it(
+    server: Server,
+) -> None:
+    await write(server, CERTIFICATE | {"Name": "Shop"})
+    await write(server, GATEWAY)
+    await until(lambda: server.store.config_entries.find(c.BOUND_API_GATEWAY, "edge"))
+    query = {"kind": KIND, "name": "shop", "token": await new_token(server, gateway_rules("edge"))}
+    first = await call(server, "ConfigEntry.Get", **query)
+    assert first.entry.private_key
+    with mock.patch.object(reads, "with_gateways", wraps=reads.with_gateways) as scans:
+        blocked = call(server, "ConfigEntry.Get", min_query_index=first.index, **query)
+        waiting = asyncio.ensure_future(blocked)
+        await until(lambda: scans.called)
+        for name in "abc":
+            await write(server, {"Kind": c.SERVICE_DEFAULTS, "Name": name})
+        assert scans.call_count == 1
+    await write(server, renewed := inline_certificate())
+    assert (await waiting).entry.private_key == renewed["PrivateKey"]
 
 
 def test_neither_a_branch_nor_a_log_gets_a_key() -> None:

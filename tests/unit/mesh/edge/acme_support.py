@@ -31,13 +31,16 @@ def self_signed(
     begins_s: float = 0.0,
     lifetime_s: float = 90 * DAY_S,
     usage: x509.ObjectIdentifier = ExtendedKeyUsageOID.SERVER_AUTH,
+    extensions: Sequence[x509.ExtensionType] = (),
 ) -> str:
     """Returns a certificate that begins now, unless `begins_s` is a Unix time."""
     key = load_key(key_pem)
     begins_s = begins_s or time.time()
+    builder = x509.CertificateBuilder()
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
     return pem_of(
-        x509.CertificateBuilder()
-        .subject_name(common_name(hostnames[0]))
+        builder.subject_name(common_name(hostnames[0]))
         .issuer_name(common_name(hostnames[0]))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())

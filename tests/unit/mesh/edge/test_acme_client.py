@@ -28,7 +28,8 @@ def _response(status: int, body: object, *headers: tuple[bytes, str]) -> ClientR
 @pytest.fixture
 def responses(monkeypatch: pytest.MonkeyPatch) -> Responses:
     """The CA's responses by the first segment of the path. Other requests hang."""
-    urls = {key: f"https://ca.invalid/{key}" for key in ("newNonce", "newAccount", "renewalInfo")}
+    keys = ("newNonce", "newAccount", "newOrder", "renewalInfo")
+    urls = {key: f"https://ca.invalid/{key}" for key in keys}
     known = {
         "directory": _response(200, urls),
         "newNonce": _response(200, None, (b"replay-nonce", "AAAA")),
@@ -61,6 +62,8 @@ async def test_retry_after_is_reported(responses: Responses, is_date: bool) -> N
     ("directory", "message"),
     [
         (_response(200, [1]), "not valid ACME"),
+        (_response(200, {"meta": {"externalAccountRequired": True}}), "external account binding"),
+        (_response(302, None, (b"location", "/directory")), "TooManyRedirects"),
         (_response(503, None), "status 503"),
         (_response(200, {})._replace(is_complete=False), "broke off"),
         (_response(302, None, (b"location", "http://127.0.0.1:1/")), "InvalidSchema"),
@@ -71,6 +74,19 @@ async def test_a_faulty_response_fails_the_order(
 ) -> None:
     responses["directory"] = directory
     assert message in str(await _failure())
+
+
+@pytest.mark.parametrize("limit", [("REQUESTS_MAX", 10), ("CONVERSATION_BYTES_MAX", 5000)])
+async def test_a_ca_cannot_fill_the_memory_with_authorizations(
+    responses: Responses, limit: tuple[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transport, *limit)
+    headers = (b"replay-nonce", "AAAA"), (b"location", "https://ca.invalid/new")
+    order = {"authorizations": ["https://ca.invalid/authorization"] * 20}
+    responses["newAccount"] = _response(201, {}, *headers)
+    responses["newOrder"] = _response(201, order, *headers)
+    responses["authorization"] = _response(200, {"challenges": [{"type": "x" * 1000}]}, *headers)
+    assert "the CA has sent over" in str(await _failure())
 
 
 @pytest.mark.usefixtures("responses")

@@ -19,6 +19,7 @@ from proconsul.domain.mesh.config_entries.acme_certificate import AcmeIssuance
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.edge.issued import issued_entry
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
+from proconsul.federation.primary.removal import exposures
 from proconsul.mesh.edge.acme import renewer, schedule
 from proconsul.mesh.edge.acme.accounts import ACME_ACCOUNT
 from proconsul.mesh.edge.acme.client import AcmeClient
@@ -164,11 +165,32 @@ async def test_a_failed_renewal_keeps_the_certificate_and_delays_no_other(
     hanging.response.set_result(self_signed(new_key()))
     await until(lambda: "for another key" in _issuance(server).last_error)
     assert _held(server).certificate == old.certificate
+    # The CA has issued it, and issues only five in a week.
+    assert schedule.due_in_s(_issuance(server), time.time()) > DAY_S
     due = 'acme_certificate_due{name="shop"} '
     await until(lambda: f"{due}1" in server.context.metrics.prometheus())
     await _obtain(server, orders)
     assert not _issuance(server).last_error
     await until(lambda: f"{due}0" in server.context.metrics.prometheus())
+
+
+async def test_an_older_server_in_a_secondary_stops_no_renewal(
+    server: Server, orders: Orders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await _obtain(server, orders)
+    older = [ServerSet("dc2", [ServerRelease("s2", UNANNOUNCED)])]
+    monkeypatch.setattr(server.context.replicas, "_our_secondaries", lambda: older)
+    assert "s2" in await error_of(server, "ConfigEntry.Apply", entry=acme_entry("blog"))
+    await _write(server, _aged(61))
+    order = await asyncio.wait_for(orders.get(), 20)
+    order.issue()
+    await until(lambda: _held(server).private_key == order.key_pem)
+
+
+@pytest.mark.slow
+async def test_the_account_is_among_the_secrets_of_a_stolen_server(server: Server) -> None:
+    await _write(server, acme_entry())
+    assert "Change Email" in str([*exposures._shared_secrets(server.context, of_server=True)])
 
 
 @pytest.mark.slow

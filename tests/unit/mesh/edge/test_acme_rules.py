@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec.structs import replace
 
@@ -30,6 +31,7 @@ INVALID = {
     "from 1 to 100 names": {"Hostnames": []},
     "must be an https": {"Directory": "http://ca.invalid/"},
     "without credentials": {"Directory": "https://user:secret@ca.invalid/"},
+    "Name ": {"Name": "a\nb"},
     "one address": {"Email": "a@shop.test,b@shop.test"},
     "CABundle must be certificates": {"CABundle": CHAIN + KEY},
     "AgreeToTerms must be true": {"AgreeToTerms": False},
@@ -42,6 +44,9 @@ UNUSABLE = {
     "not yet valid": self_signed(KEY, begins_s=NOW + 3600),
     "already due": self_signed(KEY, begins_s=NOW - 61 * DAY_S),
     "not for TLS servers": self_signed(KEY, begins_s=NOW, usage=ExtendedKeyUsageOID.CLIENT_AUTH),
+    "OCSP stapling": self_signed(
+        KEY, begins_s=NOW, extensions=[x509.TLSFeature([x509.TLSFeatureType.status_request])]
+    ),
     "not signed by the next": CHAIN + self_signed(new_key()),
 }
 

@@ -13,19 +13,20 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.rules import WRITE, PolicyRules, Resource, Rule
+from proconsul.domain.acl.rules import READ, WRITE, PolicyRules, Resource, Rule
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
 from proconsul.mesh.envoy.edge import routes
+from proconsul.mesh.envoy.errors import ProxyDeniedError
 from proconsul.mesh.envoy.resources import LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.mesh.proxycfg import fetch
 from proconsul.rpc import methods
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, gateway, http_route, listener, rule
 from tests.support.imports_support import Importer, addresses, entry
-from tests.support.proxy_support import sidecar_row
+from tests.support.proxy_support import running_agent, sidecar_row
 from tests.unit.mesh.proxycfg.test_calling_peers import EAST_DB, serving
 
 pytestmark = pytest.mark.virtual_time
@@ -109,6 +110,19 @@ async def test_a_renewal_changes_only_a_secret_and_a_withheld_key_nothing(tmp_pa
         store(cluster, certificate(tmp_path, "a"))
         await asyncio.sleep(10)
         assert changed_types(before, await cluster.resources()) == {SECRET}
+
+
+async def test_an_envoy_cannot_borrow_the_access_to_keys_from_the_registration() -> None:
+    services = {Resource.SERVICE: (Rule("", WRITE),)}
+    async with running_agent() as agent:
+        rules = PolicyRules(prefix=services, mesh=READ)
+        agent.authorizer = lambda: Authorizer(rules, default_allow=False)
+        seen = agent.serve(c.NodeService(c.API_GATEWAY, "edge", "edge"), "the gateway's")
+        await asyncio.sleep(10)
+        assert seen
+        rules = PolicyRules(prefix=services)
+        with pytest.raises(ProxyDeniedError, match="mesh"):
+            await anext(agent.source.watch("edge", "a deployer's"))
 
 
 async def test_a_server_that_lacks_a_kind_neither_delays_nor_removes_anything() -> None:

@@ -19,6 +19,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.match_checks import name_problems
 from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.util.goquote import go_quote
 
@@ -85,6 +86,8 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
         yield from super().problems()
         if self.name in ("", WILDCARD):
             yield "Name is required: it is the name of the inline-certificate that is written"
+        else:
+            yield from name_problems("Name", self.name)
         if not self.hostnames or len(self.hostnames) > HOSTNAMES_MAX:
             yield f"Hostnames must have from 1 to {HOSTNAMES_MAX} names"
         for hostname in self.hostnames or ():

@@ -46,9 +46,9 @@ def with_gateways(
     for entry in stored:
         if isinstance(entry, c.APIGatewayConfigEntry):
             for name in entry.certificates(c.INLINE_CERTIFICATE):
-                gateways.setdefault(name, []).append(entry.name)
+                gateways.setdefault(go_lower(name), []).append(entry.name)
     return [
-        ServedCertificate(**asdict(entry), gateways=tuple(gateways.get(entry.name, ())))
+        ServedCertificate(**asdict(entry), gateways=tuple(gateways.get(go_lower(entry.name), ())))
         for entry in certificates
     ]
 

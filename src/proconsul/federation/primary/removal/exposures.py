@@ -11,6 +11,7 @@ from proconsul.domain.enrolment.machines import (
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.removal import Exposure
+from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE
 from proconsul.server.context import ServerContext
 
@@ -19,6 +20,11 @@ _AGENT_SIGNER = "A signing key of the agents' CA, which can make certificates fo
 _PUBLIC_CERTIFICATES = Exposure(
     "The private keys of the API gateways' certificates. Replace them, and revoke the old ones.",
     (f"proconsul config list -kind {INLINE_CERTIFICATE}",),
+)
+_ACME_ACCOUNTS = Exposure(
+    "If its datacenter was the primary, the keys of the ACME accounts, which obtain new certificates"
+    " through your gateways. Change Email in each entry.",
+    (f"proconsul config list -kind {ACME_CERTIFICATE}",),
 )
 
 
@@ -194,6 +200,8 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
         )
     if of_server and context.store.config_entries.all(INLINE_CERTIFICATE).value:
         yield _PUBLIC_CERTIFICATES
+    if of_server and context.store.config_entries.all(ACME_CERTIFICATE).value:
+        yield _ACME_ACCOUNTS
     if config.lan.memberlist.keyring is not None:
         yield Exposure("The gossip key.", ("proconsul keyring -rotate",))
     if of_server and config.connect.enabled:

@@ -13,6 +13,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
+from proconsul.domain.mesh.config_entries.key_pairs import key_pair_problems
 from proconsul.pki.certificates import (
     CertificateError,
     facts,
@@ -80,7 +81,10 @@ def checked_chain(
         if is_usage and ExtendedKeyUsageOID.SERVER_AUTH not in extension.value:
             raise CertificateError("it is not for TLS servers")
     _check_signatures(chain)
-    return "".join(pems)
+    chain_pem = "".join(pems)
+    if problem := next(key_pair_problems(chain_pem, key_pem), None):  # Gateways would not serve it.
+        raise CertificateError(problem)
+    return chain_pem
 
 
 def _check_signatures(chain: list[x509.Certificate]) -> None:

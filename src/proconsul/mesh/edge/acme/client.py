@@ -112,6 +112,11 @@ class AcmeClient:
         return client.poll_and_finalize(order, deadline).fullchain_pem or ""
 
     def _register(self, client: ClientV2) -> None:
+        if client.external_account_required():  # Not every CA says so in its error.
+            raise OrderError(
+                "the CA demands external account binding, which proconsul lacks: use another CA, or "
+                "write an inline-certificate"
+            )
         registration = messages.NewRegistration.from_data(
             email=self._entry.email or None, terms_of_service_agreed=self._entry.agree_to_terms
         )

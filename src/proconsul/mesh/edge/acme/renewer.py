@@ -15,7 +15,11 @@ from proconsul.domain.mesh.config_entries.acme_certificate import (
     AcmeIssuance,
 )
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
-from proconsul.domain.mesh.config_entries.entry import UPSERT_CAS, ConfigEntry
+from proconsul.domain.mesh.config_entries.entry import (
+    UPSERT_CAS,
+    UPSERT_WITH_STATUS_CAS,
+    ConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.edge.issued import is_issued, issued_entry
 from proconsul.mesh.config_entries.intentions import commit_entry
@@ -94,17 +98,21 @@ class Renewer:
             except OrderError as error:
                 await self._record_failure(error, pause_s)
                 return
-        if await self._commit(lambda _: self._over_held(issued)):
+            except CertificateError as error:
+                discarded = OrderError(
+                    f"the CA's certificate was discarded, because {error}. Write the entry again to retry"
+                )
+                await self._record_failure(discarded, schedule.duplicate_pause_s(self._held()))
+                return
+        if await self._commit(UPSERT_CAS, lambda _: self._over_held(issued)):
             log.info("a certificate was issued: name=%r", self._name)
             self._context.metrics.incr("consul.acme.order.issued")
 
     async def _order(self) -> InlineCertificateConfigEntry:
+        """Raises `OrderError`, or `CertificateError` if the CA has issued an unusable certificate."""
         key_pem = new_key()
         response = await self._client.order(key_pem)
-        try:
-            chain = await compute(checked_chain, response, self._settings, key_pem, self._now())
-        except CertificateError as error:
-            raise OrderError(f"the CA's certificate was discarded, because {error}") from error
+        chain = await compute(checked_chain, response, self._settings, key_pem, self._now())
         await asyncio.sleep(max(0.0, read_leaf(chain).validity.begins_s - self._now()))
         return issued_entry(self._settings, chain, key_pem)
 
@@ -135,15 +143,16 @@ class Renewer:
 
     async def _record(self, change: Callable[[AcmeIssuance], AcmeIssuance]) -> bool:
         return await self._commit(
-            lambda entry: replace(entry, issuance=change(self._observe(entry)))
+            UPSERT_WITH_STATUS_CAS,
+            lambda entry: replace(entry, issuance=change(self._observe(entry))),
         )
 
     async def _commit(
-        self, build: Callable[[AcmeCertificateConfigEntry], ConfigEntry | None]
+        self, op: str, build: Callable[[AcmeCertificateConfigEntry], ConfigEntry | None]
     ) -> bool:
         """Writes `build(entry)` by check-and-set. Returns False if another write has prevented that."""
         context = self._context
-        request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, self._settings)
+        request = ConfigEntryRequest(op, context.datacenter, self._settings)
         async with context.shared_writes.admit():
             await context.settled(MessageType.CONFIG_ENTRY, request)
             entry = self._entry()

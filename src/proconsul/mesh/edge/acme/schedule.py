@@ -23,6 +23,8 @@ from proconsul.util.printable import printable
 
 RETRY_S_MIN = 30.0
 RETRY_S_MAX = 6 * 3600.0
+DUPLICATE_S = 34 * 3600.0
+"""Let's Encrypt issues five certificates for the same names, and then one in each such period."""
 RETRIES_PER_LIFETIME = 30
 """A short-lived certificate is retried more often, so that ten attempts fit into its last third."""
 RETRY_AFTER_S_MAX = 7 * 86400.0
@@ -86,11 +88,20 @@ def backoff_s(attempts: int, held: InlineCertificateConfigEntry | None) -> float
     That makes five orders in the first hour. Let's Encrypt allows five failed validations of a name, and
     one more every 12 minutes, which leaves some for the operator's retries.
     """
-    longest_s = RETRY_S_MAX
-    if held:
-        begins_s, ends_s = read_leaf(held.certificate).validity
-        longest_s = min(longest_s, (ends_s - begins_s) / RETRIES_PER_LIFETIME)
+    longest_s = min(RETRY_S_MAX, _longest_pause_s(held))
     return Backoff(RETRY_S_MIN, longest_s, failures=2 * attempts).delay_s()
+
+
+def duplicate_pause_s(held: InlineCertificateConfigEntry | None) -> float:
+    """Returns the pause after a discarded certificate. The usual backoff would spend a week's limit."""
+    return min(DUPLICATE_S, _longest_pause_s(held))
+
+
+def _longest_pause_s(held: InlineCertificateConfigEntry | None) -> float:
+    if held is None:
+        return math.inf
+    begins_s, ends_s = read_leaf(held.certificate).validity
+    return (ends_s - begins_s) / RETRIES_PER_LIFETIME
 
 
 def begin(issuance: AcmeIssuance, pause_s: float, now: float) -> AcmeIssuance:

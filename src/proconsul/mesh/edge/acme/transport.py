@@ -24,6 +24,10 @@ from proconsul.util.gourl import parse_url
 
 REQUEST_S = 30.0
 RESPONSE_BYTES_MAX = 256 * 1024
+CONVERSATION_BYTES_MAX = 4 * 1024 * 1024
+"""The library keeps all authorizations that a CA lists."""
+REQUESTS_MAX = 1500
+"""A CA can make the library poll without a pause. A slow order of 100 names takes about 600 requests."""
 
 
 class LoopAdapter(BaseAdapter):
@@ -34,6 +38,8 @@ class LoopAdapter(BaseAdapter):
         self._loop = asyncio.get_running_loop()
         self._scope = scope
         self._tls = tls
+        self._requests = 0
+        self._received_bytes = 0
         self.retry_after_s = 0.0
         """The `Retry-After` of the last response, if that was an error. The library discards it."""
 
@@ -41,6 +47,12 @@ class LoopAdapter(BaseAdapter):
     def send(self, request: PreparedRequest, *_args: Any, **_kwargs: Any) -> Response:
         if self._scope.closed:
             raise OrderError("the order was cancelled")
+        self._requests += 1
+        if self._requests > REQUESTS_MAX or self._received_bytes > CONVERSATION_BYTES_MAX:
+            raise OrderError(
+                f"the CA has sent over {REQUESTS_MAX} responses or {CONVERSATION_BYTES_MAX} bytes for "
+                "one order: check Directory"
+            )
         result = asyncio.run_coroutine_threadsafe(self._in_scope(request), self._loop)
         return result.result(2 * REQUEST_S)  # The loop may stop before it runs the request.
 
@@ -84,6 +96,7 @@ class LoopAdapter(BaseAdapter):
         )
         if not received.is_complete:
             raise ValueError(f"the response broke off, or has over {RESPONSE_BYTES_MAX} bytes")
+        self._received_bytes += len(received.body)
         response = Response()
         response.request = request
         response.url = request.url or ""
