@@ -131,6 +131,7 @@ nav:
           - Causes: reference/causes.md
           - Requests of a branch: reference/branch-requests.md
           - Ports, files and limits: reference/ports-files-limits.md
+          - Platforms: reference/platforms.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md
           - ACLs: reference/http-acl.md

@@ -20,6 +20,15 @@ API_USERS = tuple(
     for folder in ("cli", "host", "migration", "publishing", "mesh/builtin_proxy")
 )
 """The folders that must reach an agent through the methods of `proconsul.client`."""
+LINUX_USERS = tuple(
+    PACKAGE + path for path in ("runtime/portable.py", "dev/", "host/drain/hooks.py")
+)
+"""The module with the fallbacks, and the code that runs only on Linux."""
+_LINUX_ONLY = re.compile(
+    r'"/(proc|sys)[/"]|sys\.platform|SC_AVPHYS|fcntl\.ioctl|\.prctl|time\.CLOCK_BOOTTIME|select\.epoll'
+    r"|os\.(f(data)?sync|memfd_|pidfd_|posix_f|sched_|eventfd|pipe2|O_PATH|O_TMPFILE)"
+    r"|socket\.(TCP_(?!NODELAY)|SO_PEERCRED|SO_MARK|AF_NETLINK)"
+)
 
 STANDARD_TERMS = {
     "credible": "authorized",
@@ -60,6 +69,8 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
                 yield Violation(path, statement.lineno, message)
         if path.startswith(PACKAGE):
             yield from _duplicate_classes(path, module, class_paths)
+        if path.startswith(PACKAGE) and not path.startswith(LINUX_USERS):
+            yield from _linux_calls(path, text)
         if path.startswith(API_USERS):
             yield from _url_literals(path, text)
 
@@ -148,6 +159,12 @@ def _url_literals(path: str, text: str) -> Iterator[Violation]:
     for number, line in enumerate(text.splitlines(), start=1):
         if "/v1/" in line:
             yield Violation(path, number, "call a method of proconsul.client instead of a path")
+
+
+def _linux_calls(path: str, text: str) -> Iterator[Violation]:
+    for found in _LINUX_ONLY.finditer(text):
+        number = text.count("\n", 0, found.start()) + 1
+        yield Violation(path, number, f"{found[0]} assumes Linux: use runtime/portable.py")
 
 
 def main() -> int:

@@ -28,6 +28,21 @@ jobs:
           cache-dependency-path: requirements.lock
       - run: PYTHON=python make test
 
+  # The commands, the client and the agent. The other tests need Linux
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 20
+    continue-on-error: true # until it has passed once; then also update docs/reference/platforms.md
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: PYTHON=python scripts/setup
+      - run: .venv/bin/python -m pytest --noconftest tests/unit/runtime/test_portable.py tests/unit/runtime/test_without_linux.py
+
   ci:
     uses: ./.github/workflows/as-root.yml
     with:

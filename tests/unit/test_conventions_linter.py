@@ -24,6 +24,8 @@ def messages(*texts: str, folder: str = "src/proconsul/cli") -> list[str]:
         ("def check_weights() -> str | None: ...", "Refusal | None"),
         ("def call() -> str:\n  'Calls. Returns the reason.'\n  return ''", "Refusal | None"),
         ("def is_credible(): ...", '"authorized"'),
+        ("os.fdatasync(descriptor)", "assumes Linux"),
+        ('open(f"/proc/{pid}/stat")', "assumes Linux"),
         ("PATIENCE_S = 3", '"timeout"'),
         ("client.get(f'/v1/kv/{key}')", "proconsul.client"),
     ],

@@ -12,6 +12,7 @@ from proconsul.agent.coordinates import coordinate_view
 from proconsul.config.debug_config import debug_config
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.gossip.pool import GossipPool
+from proconsul.runtime import portable
 from proconsul.runtime.scope import task_count
 
 
@@ -56,7 +57,7 @@ def program_stats() -> dict[str, dict[str, str]]:
         "arch": {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine),
         "cpu_count": str(os.cpu_count() or 1),
         "goroutines": str(task_count()),
-        "max_procs": str(len(os.sched_getaffinity(0))),
+        "max_procs": str(portable.usable_cpus()),
         "os": platform.system().lower(),
         "version": f"python{platform.python_version()}",
     }

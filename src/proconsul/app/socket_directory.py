@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 from proconsul.util.errors import ConfigError
 
 SOCKET_MODE = "666"
@@ -18,7 +18,7 @@ def prepare_socket(directory: str, name: str) -> str:
     try:
         Path(directory).mkdir(mode=0o700, exist_ok=True)
         found = os.stat(directory)
-        address = socket_paths.shorten(os.path.join(directory, name))
+        address = portable.shorten_socket_path(os.path.join(directory, name))
     except OSError as error:
         raise ConfigError(
             f"unix_sockets.directory: cannot use {directory}: {error.strerror}. Create it for the"

@@ -21,6 +21,7 @@ from proconsul.dev.programs import Programs
 from proconsul.dev.spec import Software, WorldError, world_spec
 from proconsul.dev.world import World
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
+from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.errors import ProconsulError
 
@@ -51,6 +52,7 @@ def run(parsed: Parsed) -> int:
     """
     if parsed.args:
         raise UsageError(f"unexpected arguments: {' '.join(parsed.args)}")
+    portable.require_linux("The demo")
     try:
         return _run_demo(parsed)
     except ProconsulError as error:

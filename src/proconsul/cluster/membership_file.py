@@ -7,7 +7,6 @@ object on each line (ADR 67). Merging is idempotent, so a line may be read twice
 from __future__ import annotations
 
 import logging
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,7 +14,7 @@ import msgspec
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
-from proconsul.runtime import atomic_file, regular_file
+from proconsul.runtime import atomic_file, portable, regular_file
 
 log = logging.getLogger("proconsul.federation")
 
@@ -71,7 +70,7 @@ class Writer:
         with path.open("ab") as journal:
             journal.write(line)
             journal.flush()
-            os.fsync(journal.fileno())
+            portable.sync_file(journal.fileno())
 
 
 def _read_journal(data_dir: Path) -> Membership:

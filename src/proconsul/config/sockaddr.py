@@ -8,9 +8,9 @@ from __future__ import annotations
 import ctypes
 import ipaddress
 import socket
-import struct
-from pathlib import Path
 from typing import NamedTuple
+
+from proconsul.runtime import portable
 
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -45,8 +45,7 @@ IFF_UP = 0x1
 IFF_BROADCAST = 0x2
 IFF_LOOPBACK = 0x8
 IFF_POINTTOPOINT = 0x10
-IFF_MULTICAST = 0x1000
-_ROUTES = Path("/proc/net/route")
+IFF_MULTICAST = portable.IFF_MULTICAST
 
 
 class _IfAddrs(ctypes.Structure):
@@ -74,22 +73,21 @@ def interfaces() -> list[Interface]:
     if libc.getifaddrs(ctypes.byref(head)) != 0:
         raise OSError(ctypes.get_errno(), "getifaddrs failed")
     found: list[Interface] = []
-    default = default_interface()
+    default = portable.default_interface()
     try:
         node = head
         while node:
             entry = node.contents
-            address = _sockaddr(entry.addr)
-            if address is not None:
+            if entry.addr and (ip := portable.read_interface_address(entry.addr, entry.netmask)):
+                packed, mask_bits = ip
                 # Labels of IPv4 addresses ("eth0:1") are not interfaces
                 name = entry.name.decode().partition(":")[0]
-                mask = _sockaddr(entry.netmask)
                 found.append(
                     Interface(
                         name,
-                        address,
+                        ipaddress.ip_address(packed),
                         up=bool(entry.flags & IFF_UP),
-                        mask_bits=int(mask or 0).bit_count(),
+                        mask_bits=mask_bits,
                         flags=entry.flags,
                         has_default_route=name == default,
                     )
@@ -99,27 +97,6 @@ def interfaces() -> list[Interface]:
         libc.freeifaddrs(head)
     names = [name for _, name in sorted(socket.if_nameindex())]
     return sorted(found, key=lambda i: names.index(i.name) if i.name in names else len(names))
-
-
-def default_interface() -> str:
-    """Returns the interface of the IPv4 default route with the lowest metric; "" if there is none."""
-    try:
-        rows = [line.split() for line in _ROUTES.read_text().splitlines()[1:]]
-    except OSError:
-        return ""
-    defaults = [(int(row[6]), row[0]) for row in rows if row[1] == row[7] == "00000000"]
-    return min(defaults, key=lambda route: route[0], default=(0, ""))[1]
-
-
-def _sockaddr(pointer: int | None) -> IpAddress | None:
-    if not pointer:
-        return None
-    (family,) = struct.unpack("=H", ctypes.string_at(pointer, 2))
-    if family == socket.AF_INET:
-        return ipaddress.IPv4Address(ctypes.string_at(pointer + 4, 4))
-    if family == socket.AF_INET6:
-        return ipaddress.IPv6Address(ctypes.string_at(pointer + 8, 16))
-    return None
 
 
 def is_private(address: IpAddress) -> bool:

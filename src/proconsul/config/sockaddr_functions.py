@@ -11,12 +11,12 @@ import re
 import socket
 from collections.abc import Callable
 from functools import cache, partial
-from pathlib import Path
 from typing import Any, TypeAlias
 
 from proconsul.config import sockaddr
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_template import Function, render, shown
+from proconsul.runtime import portable
 
 Interfaces: TypeAlias = list[Interface]
 _Test: TypeAlias = Callable[[Interface], bool]
@@ -331,7 +331,7 @@ def _field(value: Any, name: str) -> Any:
             case "Index":
                 return socket.if_nametoindex(value.name)
             case "MTU":
-                return int(Path(f"/sys/class/net/{value.name}/mtu").read_text())
+                return portable.interface_mtu(value.name)
             case _:
                 pass
     raise ValueError(f"there is no .{name}; interfaces have .Name, .Index and .MTU")

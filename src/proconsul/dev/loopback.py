@@ -22,6 +22,7 @@ from proconsul.dev.spec import (
     WorldSpec,
     node_name,
 )
+from proconsul.runtime import portable
 
 _LOCK_PORT = 8499
 
@@ -119,6 +120,8 @@ class LoopbackNetwork:
 
 def _reserve() -> tuple[int, socket.socket]:
     """Returns the first free number for D, and the socket that reserves it."""
+    if not portable.IS_LINUX:
+        raise WorldError("a world needs Linux, where all of 127.0.0.0/8 is local")
     for base in range(20, 250, 10):
         try:
             return base, socket.create_server((f"127.{base}.255.1", _LOCK_PORT))

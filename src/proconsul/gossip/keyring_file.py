@@ -20,7 +20,7 @@ from binascii import Error as Base64Error
 from collections.abc import Sequence
 from pathlib import Path
 
-from proconsul.runtime import regular_file
+from proconsul.runtime import portable, regular_file
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.memberlist_crypto import Keyring
@@ -148,7 +148,7 @@ def _write(path: Path, text: str) -> None:
         with os.fdopen(handle, "wb") as file:
             file.write(text.encode())
             file.flush()
-            os.fsync(file.fileno())
+            portable.sync_file(file.fileno())
         temporary.replace(path)
         sync_directory(path.parent)
     except OSError as error:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.gossip.core.serf.snapshot import SerfSnapshot, replay
+from proconsul.runtime import portable
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ConfigError
 
@@ -99,7 +99,7 @@ class SnapshotFile:
             file.write(data)
             if durable:
                 file.flush()
-                os.fsync(file.fileno())
+                portable.sync_file(file.fileno())
         return len(data)
 
     def _rewrite(self, lines: Sequence[str]) -> int:
@@ -108,7 +108,7 @@ class SnapshotFile:
         with open(temporary, "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            portable.sync_file(file.fileno())
         temporary.replace(self.path)
         return len(data)
 

@@ -11,7 +11,6 @@ import asyncio
 import logging
 import socket
 import struct
-import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine
 from contextlib import ExitStack, closing
@@ -21,6 +20,7 @@ from typing import Any, cast
 from typing_extensions import override
 
 from proconsul.net.dual_stack import bound_address, listen_tcp
+from proconsul.runtime import portable
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
@@ -231,7 +231,7 @@ class _Datagrams:
 
 
 def _wants_pktinfo(sock: socket.socket, host: str) -> bool:
-    if sys.platform != "linux" or host not in {"0.0.0.0", "::"}:
+    if not portable.IS_LINUX or host not in {"0.0.0.0", "::"}:
         return False
     if host == "::":
         sock.setsockopt(socket.IPPROTO_IPV6, _RECVPKTINFO6, 1)

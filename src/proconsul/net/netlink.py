@@ -5,12 +5,13 @@ All functions raise `OSError` if the system does not offer this.
 
 from __future__ import annotations
 
-import errno
 import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address, ip_network
+
+from proconsul.runtime import portable
 
 _ROUTE = 0
 _SOCK_DIAG = 4
@@ -85,9 +86,7 @@ def container_networks() -> frozenset[str]:
 
 def _dump(protocol: int, request_type: int, request: bytes) -> Iterator[bytes]:
     """Yields the body of each message in the kernel's response."""
-    if not hasattr(socket, "AF_NETLINK"):
-        raise OSError(errno.EAFNOSUPPORT, "this system has no netlink")
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
+    with portable.open_netlink(protocol) as kernel:
         kernel.settimeout(1)
         header = _HEADER.pack(_HEADER.size + len(request), request_type, _DUMP_REQUEST, 0, 0)
         kernel.send(header + request)

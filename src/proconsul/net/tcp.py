@@ -16,6 +16,7 @@ from typing_extensions import override
 from proconsul.net.backlog import SHORT_READ_BYTES, Backlog, Chunker, read_buffer
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet
 from proconsul.net.stream import PeerInfo, Receiver
+from proconsul.runtime import portable
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scheduler import Scheduler, running_scheduler
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
@@ -390,10 +391,7 @@ class TcpStream(asyncio.BufferedProtocol):
 def _tune(sock: socket.socket) -> None:
     """Turns off Nagle's delay, and turns on probes that detect a vanished peer."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_COUNT)
+    portable.enable_keepalive(sock, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_COUNT)
 
 
 async def connect(
@@ -417,8 +415,7 @@ async def connect(
                 lambda: stream, host, port, local_addr=local_address
             )
             if (sock := transport.get_extra_info("socket")) is not None:
-                limit_ms = int(unacked_s_max * 1000)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)
+                portable.set_user_timeout(sock, unacked_s_max)
     except TimeoutError:
         raise ConnectError(f"dial tcp {host_port((host, port))}: i/o timeout") from None
     except OSError as error:

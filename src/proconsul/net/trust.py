@@ -23,7 +23,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from proconsul.net.host_names import require_matching_name
-from proconsul.runtime.memory_file import memory_file
+from proconsul.runtime import portable
 from proconsul.util.errors import ConfigError
 
 _SYSTEM_FILES = (
@@ -153,7 +153,7 @@ def authorities_file(authorities: Iterable[str]) -> str:
 def _lasting_file(text: str) -> tuple[str, ExitStack]:
     """The cache keeps the file open, because libraries read it again for each connection."""
     owner = ExitStack()
-    return f"/proc/self/fd/{owner.enter_context(memory_file(text.encode()))}", owner
+    return owner.enter_context(portable.private_path(text.encode())), owner
 
 
 def read_pair(
@@ -180,9 +180,9 @@ def load_pair(
         raise ConfigError(f"cannot use {what}: {_NO_PEM}")
     key_pem = _encode(_key_label(key), key)
     # Python loads chains only from files
-    with memory_file((chain + key_pem).encode()) as descriptor:
+    with portable.private_path((chain + key_pem).encode()) as path:
         try:
-            context.load_cert_chain(f"/proc/self/fd/{descriptor}", password="")
+            context.load_cert_chain(path, password="")
         except ssl.SSLError as error:
             reason = _REASONS.get(error.reason, error.reason)
             raise ConfigError(f"cannot use {what}: {reason}") from error

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.raft.records import DamagedError
+from proconsul.runtime import portable
 from proconsul.wire.raft import Entry, encode_entries
 
 FILE_BYTES = 4 << 20
@@ -40,7 +41,7 @@ def create(path: Path) -> None:
     with open(path, "wb", opener=_private) as file:
         file.write(bytes(FILE_BYTES))
         file.flush()
-        os.fsync(file.fileno())
+        portable.sync_file(file.fileno())
 
 
 def _private(path: str, flags: int) -> int:
@@ -63,7 +64,7 @@ class Journal:
         try:
             # The last process may have been killed before its sync ended. Other servers will learn of every
             # entry found here, so a power failure must not remove it afterwards.
-            os.fdatasync(self._fd)
+            portable.sync_data(self._fd)
             self._load(os.pread(self._fd, FILE_BYTES + 1, 0))
         except BaseException:
             os.close(self._fd)
@@ -116,7 +117,7 @@ class Journal:
         try:
             if os.pwrite(self._fd, header + payload, self._at) < len(header) + len(payload):
                 return False
-            os.fdatasync(self._fd)
+            portable.sync_data(self._fd)
         except OSError as error:
             if error.errno in _NO_SPACE:  # some file systems never overwrite blocks in place
                 return False

@@ -25,6 +25,7 @@ from msgspec import Struct
 from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, SnapshotMeta
+from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import decode_configuration, encode_configuration
@@ -116,12 +117,12 @@ class FileSnapshotSink:
         text = json.dumps({**fields, "MetaCRC32": _crc(fields)})
         try:
             self._file.flush()
-            os.fsync(self._file.fileno())
+            portable.sync_file(self._file.fileno())
             self._file.close()
             with open(self._tmp / "meta.json", "w", encoding="utf-8") as file:
                 file.write(text)
                 file.flush()
-                os.fsync(file.fileno())
+                portable.sync_file(file.fileno())
             sync_directory(self._tmp)
             self._store.checksums[self._final] = self._crc
             self._tmp.rename(self._final)

@@ -40,6 +40,7 @@ from proconsul.raft.records import (
     put,
 )
 from proconsul.raft.snapshots import make_directory, snapshot_directories
+from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import Entry, decode_entry, encode_entry
@@ -186,7 +187,7 @@ class LmdbStore:
         (new / "data.mdb").rename(path)
         shutil.rmtree(new, ignore_errors=True)
         self._note_log()
-        os.fsync(self._lock_fd)
+        portable.sync_file(self._lock_fd)
         sync_directory(self._path)
 
     def _note_log(self) -> None:

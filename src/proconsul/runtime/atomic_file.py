@@ -6,6 +6,8 @@ import os
 import tempfile
 from pathlib import Path
 
+from proconsul.runtime import portable
+
 
 def write(path: Path, content: str, mode: int = 0o600) -> None:
     """Replaces a file atomically, and creates its directory if that is missing."""
@@ -21,7 +23,7 @@ def replace(path: Path, content: str, mode: int = 0o600) -> None:
             file.write(content)
             file.flush()
             os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
+            portable.sync_file(descriptor)
         Path(temporary).replace(path)
     finally:
         Path(temporary).unlink(missing_ok=True)
@@ -32,6 +34,6 @@ def sync_directory(path: Path) -> None:
     """Makes the names in a directory durable. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        portable.sync_file(fd)
     finally:
         os.close(fd)

@@ -6,11 +6,9 @@ import ipaddress
 import pwd
 import socket
 import struct
-from contextlib import suppress
-from itertools import islice, takewhile
 from typing import NamedTuple
 
-_LISTEN = "0A"
+from proconsul.runtime import portable
 
 
 class Listener(NamedTuple):
@@ -21,15 +19,10 @@ class Listener(NamedTuple):
 def listeners(port: int) -> list[Listener]:
     """Returns the sockets at a port. The list is empty without /proc."""
     found = []
-    for name in ("tcp", "tcp6"):
-        with suppress(OSError), open(f"/proc/net/{name}", encoding="ascii") as table:
-            rows = map(str.split, islice(table, 1, None))
-            for fields in takewhile(
-                lambda row: row[3] == _LISTEN, rows
-            ):  # the kernel lists these first
-                host, _, hex_port = fields[1].partition(":")
-                if int(hex_port, 16) == port:
-                    found.append(Listener(_address(host), int(fields[7])))
+    for fields in portable.listening_tcp_rows():
+        host, _, hex_port = fields[1].partition(":")
+        if int(hex_port, 16) == port:
+            found.append(Listener(_address(host), int(fields[7])))
     return found
 
 
@@ -52,11 +45,9 @@ def is_port_of(user: str, port: int) -> bool:
 
 
 def is_socket_of(user: str, connected: socket.socket) -> bool:
-    """Returns True if this user listens at the other end of a Unix socket (SO_PEERCRED in unix(7))."""
-    credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-    _pid, uid, _gid = struct.unpack("iII", credentials)
+    """Returns True if this user is known to listen at the other end of a Unix socket."""
     try:
-        return bool(uid == pwd.getpwnam(user).pw_uid)
+        return portable.peer_uid(connected) == pwd.getpwnam(user).pw_uid
     except KeyError:
         return False
 

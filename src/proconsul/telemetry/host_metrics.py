@@ -10,6 +10,7 @@ import logging
 import os
 from pathlib import Path
 
+from proconsul.runtime import portable
 from proconsul.telemetry.metrics import INTERVAL_S, Metrics
 
 log = logging.getLogger("proconsul.agent")
@@ -21,7 +22,7 @@ _CPU_STATES = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "st
 class HostMetrics:
     """Sets gauges for memory, cores, uptime, and the disk of `data_dir` unless that is empty."""
 
-    def __init__(self, metrics: Metrics, data_dir: str, proc: Path = Path("/proc")) -> None:
+    def __init__(self, metrics: Metrics, data_dir: str, proc: Path = Path(portable.PROC)) -> None:
         self._metrics = metrics
         self._data_dir = data_dir
         self._proc = proc

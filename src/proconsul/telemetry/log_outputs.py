@@ -15,7 +15,7 @@ from typing import TextIO
 
 from typing_extensions import override
 
-from proconsul.runtime import systemd
+from proconsul.runtime import portable, systemd
 from proconsul.util.errors import ConfigError
 
 SYSLOG = "/dev/log"
@@ -122,7 +122,7 @@ class RotatingFile:
     def sync(self) -> None:
         """Waits until the current file is on disk."""
         if self.is_regular:
-            os.fsync(self._fd)
+            portable.sync_file(self._fd)
 
     def _rotate(self) -> None:
         if self._path.exists():

@@ -8,16 +8,15 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
-from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from proconsul.runtime import portable
 from proconsul.telemetry.runtime_metrics import resident_bytes
 from proconsul.wire.pprof import Frame, Stack
 
 PERIOD_S = 0.01
 DEPTH_MAX = 128
-_TASKS = Path("/proc/self/task")
 
 
 def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int, int]]:
@@ -35,7 +34,7 @@ def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int,
         for thread in threading.enumerate():
             if thread.native_id is None:
                 continue
-            now_ns = _cpu_ns(thread.native_id)
+            now_ns = portable.thread_cpu_ns(thread.native_id)
             spent_ns = now_ns - used.get(thread.native_id, now_ns)
             used[thread.native_id] = now_ns
             if spent_ns > 0 and (stack := stacks.get(thread.ident or 0)):
@@ -61,14 +60,6 @@ def _stacks() -> dict[int, Stack]:
     finally:
         if was_enabled:
             gc.enable()
-
-
-def _cpu_ns(native_id: int) -> int:
-    """Returns the CPU time of a thread; 0 if it has ended, or if the system does not report it."""
-    try:
-        return int((_TASKS / str(native_id) / "schedstat").read_bytes().split()[0])
-    except (OSError, IndexError, ValueError):
-        return 0
 
 
 def _stack_of(frame: FrameType | None) -> Stack:

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import mmap
 import sys
 import time
 from contextvars import Context
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul import CONSUL_VERSION
+from proconsul.runtime import portable
 from proconsul.runtime.memory import Trimmer, system_heap
 from proconsul.runtime.scope import task_count
 
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from proconsul.telemetry.metrics import Metrics
 
 INTERVAL_S = 10.0
-_STATM = "/proc/self/statm"
 
 
 class RuntimeMetrics:
@@ -57,7 +55,7 @@ class RuntimeMetrics:
         gauge("consul.runtime.heap_objects", sys.getallocatedblocks())
         gauge("consul.runtime.total_gc_runs", self._runs)
         gauge("consul.runtime.total_gc_pause_ns", self._paused_ns)
-        resident, own = _memory_bytes()
+        resident, own = portable.process_memory_bytes()
         if resident:
             gauge("consul.runtime.sys_bytes", resident)
             gauge("consul.runtime.alloc_bytes", own)
@@ -75,17 +73,8 @@ class RuntimeMetrics:
 
 def resident_bytes() -> int | None:
     """Returns the memory of this process; None if /proc does not report it."""
-    return _memory_bytes()[0] or None
+    return portable.process_memory_bytes()[0] or None
 
 
 def _own_bytes() -> int:
-    return _memory_bytes()[1]
-
-
-def _memory_bytes() -> tuple[int, int]:
-    """Returns the resident memory, and its part without programs, libraries and the mapped log; or zeros."""
-    try:
-        _, resident, shared = map(int, Path(_STATM).read_bytes().split()[:3])
-    except (OSError, ValueError):
-        return 0, 0
-    return resident * mmap.PAGESIZE, (resident - shared) * mmap.PAGESIZE
+    return portable.process_memory_bytes()[1]

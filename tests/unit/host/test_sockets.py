@@ -12,6 +12,7 @@ from proconsul.cli.tokens import with_guarded_token
 from proconsul.client import AgentAbsentError, ApiError, Client, ConnectionSettings
 from proconsul.host import sockets, texts
 from proconsul.host.setup import upgrade
+from proconsul.runtime import portable
 from proconsul.util import socket_paths
 from proconsul.util.errors import ConfigError
 
@@ -62,7 +63,7 @@ def test_an_upgrade_gives_the_gateway_the_drop_in_of_a_new_machine() -> None:
 def test_an_envoy_that_was_not_checked_does_not_count_as_protected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = socket_paths.shorten(str(tmp_path / "admin.sock"))
+    path = portable.shorten_socket_path(str(tmp_path / "admin.sock"))
     monkeypatch.setattr(texts, "admin_socket", lambda _: path)
     monkeypatch.setattr(sockets, "ADMIN_TIMEOUT_S", 0.05)
     assert not sockets.is_protected(texts.GATEWAY_UNIT)

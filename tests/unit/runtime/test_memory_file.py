@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.net.trust import load_pair
-from proconsul.runtime.memory_file import memory_file
+from proconsul.runtime.portable import memory_file
 from tests.support.certs import TestAuthority
 
 

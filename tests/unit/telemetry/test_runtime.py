@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from proconsul.runtime.scope import task_count
-from proconsul.telemetry import runtime_metrics as runtime
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.runtime_metrics import RuntimeMetrics, resident_bytes
 
@@ -40,7 +39,8 @@ async def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:
 
 
 def test_where_proc_does_not_tell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(runtime, "_STATM", tmp_path / "statm")
+    monkeypatch.setattr("proconsul.runtime.portable.PROC", str(tmp_path))
     assert resident_bytes() is None
-    (tmp_path / "statm").write_text("3 2 1")
+    (tmp_path / "self").mkdir()
+    (tmp_path / "self/statm").write_text("3 2 1")
     assert resident_bytes() == 2 * os.sysconf("SC_PAGE_SIZE")

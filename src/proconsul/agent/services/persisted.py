@@ -32,7 +32,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.log.guard import Guard
-from proconsul.runtime import regular_file
+from proconsul.runtime import portable, regular_file
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
@@ -273,7 +273,7 @@ def _write_beside(path: Path, data: bytes, *, sync: bool) -> None:
             file.write(data)
             file.flush()
             if sync:
-                os.fsync(file.fileno())
+                portable.sync_file(file.fileno())
     except OSError as error:
         error.filename = error.filename or str(temporary)  # writes do not say where they failed
         raise

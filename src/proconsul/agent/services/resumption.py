@@ -18,6 +18,7 @@ from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.types import CRITICAL
 from proconsul.runtime import atomic_file
+from proconsul.runtime.portable import boot_id
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.clock import Clock
 
@@ -44,14 +45,6 @@ class Resumed(msgspec.Struct, frozen=True):
     """By proxy ID."""
     exposed_ports: Mapping[str, int] = {}
     """By check ID."""
-
-
-def boot_id() -> str:
-    """Returns the kernel's random ID of this boot, or "" if it is not available."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii")
-    except OSError:
-        return ""
 
 
 class Resumption:

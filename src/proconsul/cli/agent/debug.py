@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import shutil
 import subprocess
 import tarfile
@@ -23,6 +22,7 @@ from proconsul.client import Client, calls
 from proconsul.client.model import to_json
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.diagnostics.troubleshooting import check_ports
+from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration
 
@@ -250,7 +250,7 @@ def _pack(directory: Path, archive: Path) -> None:
     with tarfile.open(temporary, "x:gz") as packed:
         packed.add(directory, directory.name)
     with temporary.open("rb") as file:
-        os.fsync(file.fileno())
+        portable.sync_file(file.fileno())
     temporary.replace(archive)
     shutil.rmtree(directory)
 

@@ -11,6 +11,7 @@ from proconsul.mesh.traffic_redirection import (
     install_rules,
     registered_ports,
 )
+from proconsul.runtime import portable
 from proconsul.util.command_errors import UsageError, error_prefix
 
 _REPEATED = "that is not redirected. May be given several times."
@@ -41,6 +42,7 @@ def run(flags: Parsed) -> None:
 
     $ proconsul connect redirect-traffic -proxy-uid 1234 -proxy-id web-sidecar-proxy
     """
+    portable.require_linux("Redirecting traffic")
     if not flags["proxy-uid"]:
         raise UsageError("-proxy-uid is required")
     ports = SidecarPorts(flags["proxy-inbound-port"], flags["proxy-outbound-port"] or OUTBOUND_PORT)

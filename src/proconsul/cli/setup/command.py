@@ -7,6 +7,7 @@ import re
 from proconsul.cli.command import command, err, out
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
+from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.defaults import DATACENTER
 from proconsul.util.errors import ProconsulError
@@ -136,6 +137,8 @@ def run(parsed: Parsed) -> None:
     from proconsul.host.setup.upgrade import upgrade
 
     _check_flags(parsed)
+    if not _FOR_OTHER_MACHINES & parsed.given.keys():
+        portable.require_linux("Setting a machine up")
     executor = Executor(report=out, warn=err, is_dry_run=parsed["dry-run"])
     try:
         if parsed["upgrade"]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
 
@@ -65,7 +65,7 @@ def save(parsed: Parsed) -> None:
             with error_prefix("Error saving snapshot"):
                 index = client.send(calls.snapshot.save(), into=file).index
             file.flush()
-            os.fsync(file.fileno())
+            portable.sync_file(file.fileno())
             file.seek(0)
             read_archive(file, None)
         unverified.replace(path)

@@ -13,7 +13,7 @@ from typing_extensions import override
 from proconsul.client.call import ApiResponse
 from proconsul.client.transport.messages import PreparedCall, tls_context
 from proconsul.client.transport.pool import KeepAlivePool
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 from proconsul.util.address import host_port
 
 _BROKEN = (OSError, EOFError, asyncio.LimitOverrunError, httpcore.ProtocolError)
@@ -36,7 +36,7 @@ class _Connection(httpcore.AsyncNetworkStream):
             context = await asyncio.to_thread(tls_context, settings)
         async with asyncio.timeout(request.timeout_s):
             if settings.scheme == "unix":
-                path = socket_paths.shorten(settings.address)
+                path = portable.shorten_socket_path(settings.address)
                 self._reader, self._writer = await asyncio.open_unix_connection(path)
             else:
                 self._reader, self._writer = await asyncio.open_connection(peer.host, peer.port)

@@ -11,7 +11,7 @@ from typing import Any
 from proconsul.client.call import ApiResponse
 from proconsul.client.transport.messages import CHUNK_BYTES, PreparedCall, tls_context
 from proconsul.client.transport.pool import KeepAlivePool
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 
 
 class _Connection:
@@ -31,7 +31,7 @@ class _Connection:
         if settings.scheme == "unix":
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             connection.sock.settimeout(request.timeout_s)
-            connection.sock.connect(socket_paths.shorten(settings.address))
+            connection.sock.connect(portable.shorten_socket_path(settings.address))
         else:
             connection.connect()
         if context is not None:

@@ -11,6 +11,7 @@ from proconsul.host.privileges import as_owner_of_raft
 from proconsul.raft.core.types import RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
+from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.command_errors import CommandError
 from proconsul.wire.raft import Entry, LogType, encode_entry
@@ -64,6 +65,6 @@ def _save_copy(directory: Path, entry: Entry) -> Path:
     with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         file.write(encode_entry(entry))
         file.flush()
-        os.fsync(file.fileno())
+        portable.sync_file(file.fileno())
     sync_directory(directory)
     return path

@@ -18,6 +18,7 @@ from proconsul.host import system as host
 from proconsul.host.services import definition, edits, names, ports
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.texts import config_directory
+from proconsul.runtime import portable
 from proconsul.util.address import host_port
 from proconsul.util.refusal import Refusal
 
@@ -111,7 +112,7 @@ def _overwrite(path: Path, content: bytes) -> None:
         while written < len(padded):
             written += os.pwrite(file.fileno(), padded[written:], written)
         file.truncate(len(content))
-        os.fsync(file.fileno())
+        portable.sync_file(file.fileno())
 
 
 @contextmanager

@@ -27,6 +27,7 @@ from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
 from proconsul.rpc.filters import load_filter
+from proconsul.runtime import portable
 from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import INTERVAL_S, PROMETHEUS_CONTENT_TYPE
@@ -137,16 +138,16 @@ def _wants_prometheus(req: ApiRequest) -> bool:
 async def host(api: HttpApi, req: ApiRequest) -> Response:
     """Describes the machine."""
     (await api.agent.access.authorizer(api.token(req))).require("operator:read")
-    pages = {name: os.sysconf(name) for name in ("SC_PHYS_PAGES", "SC_AVPHYS_PAGES", "SC_PAGESIZE")}
-    total = pages["SC_PHYS_PAGES"] * pages["SC_PAGESIZE"]
-    available = pages["SC_AVPHYS_PAGES"] * pages["SC_PAGESIZE"]
-    view: dict[str, Any] = {
-        "Memory": {
-            "total": total,
+    total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
+    memory: dict[str, float] = {"total": total}
+    if (available := portable.free_memory_bytes()) is not None:
+        memory |= {
             "available": available,
             "used": total - available,
             "usedPercent": round(100.0 * (total - available) / total, 3) if total else 0,
-        },
+        }
+    view: dict[str, Any] = {
+        "Memory": memory,
         "CPU": [{"cpu": index} for index in range(os.cpu_count() or 1)],
         "Host": {
             "hostname": socket.gethostname(),

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import struct
 
 from proconsul.net.http.client import send_request
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 
 RESPONSE_BYTES_MAX = 16 << 20
-_CREDENTIALS = struct.Struct("iII")
 
 
 def request(address: str, method: str, target: str, timeout_s: float) -> bytes:
@@ -24,7 +22,7 @@ def request(address: str, method: str, target: str, timeout_s: float) -> bytes:
 
 async def _exchange(address: str, method: str, target: str) -> bytes:
     if path := address.partition("unix://")[2]:
-        reader, writer = await asyncio.open_unix_connection(socket_paths.shorten(path))
+        reader, writer = await asyncio.open_unix_connection(portable.shorten_socket_path(path))
     else:
         host, _, port = address.rpartition(":")
         if not port.isdecimal() or int(port) >= 1 << 16:
@@ -51,7 +49,6 @@ async def _exchange(address: str, method: str, target: str) -> bytes:
 
 def _check_owner(path: str, connection: socket.socket) -> None:
     """The owner of the directory could replace its socket by a link to that of another Envoy."""
-    packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    _, listening_user, _ = _CREDENTIALS.unpack(packed)
+    listening_user = portable.peer_uid(connection)
     if os.stat(os.path.dirname(path) or ".").st_uid not in (0, os.geteuid(), listening_user):
         raise PermissionError("another user than the owner of its directory listens there")

@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 from proconsul.mesh.envoy_process.overload import limit_heap
 from proconsul.mesh.envoy_process.tunnel_extensions import tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
-from proconsul.runtime.memory_file import memory_file
+from proconsul.runtime.portable import memory_file
 from proconsul.util.defaults import ADMIN_PORT_KEY, TUNNELS_KEY
 from proconsul.util.errors import ProconsulError
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import secrets
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NoReturn
@@ -46,7 +45,7 @@ from proconsul.mesh.proxy_lookup import (
     sidecar_id,
 )
 from proconsul.net import trust
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -109,6 +108,7 @@ class EnvoyLauncher:
 
     def exec(self, binary: str, arguments: Sequence[str]) -> NoReturn:
         """Replaces this process by Envoy, which gets `arguments`. An empty `binary` is searched for."""
+        portable.require_linux("Running Envoy")  # its resources have Linux's socket options
         service = self._find_or_register()
         binary = find_envoy(binary)
         version = reported_version(binary) or self._options.envoy_version
@@ -233,7 +233,7 @@ class EnvoyLauncher:
 
 def _with_statistics(bootstrap: Bootstrap, service: AgentService, secret: str) -> Bootstrap:
     """Offers the statistics to the agent, unless there is none, or a template decides on the listeners."""
-    has_abstract_sockets = sys.platform == "linux"
+    has_abstract_sockets = portable.IS_LINUX
     has_template = Settings(service.proxy.config).text(TEMPLATE_SETTING)
     has_known_admin = bootstrap.admin_socket or bootstrap.admin[1]
     if bootstrap.node_name or has_template or not (has_abstract_sockets and has_known_admin):
@@ -244,8 +244,8 @@ def _with_statistics(bootstrap: Bootstrap, service: AgentService, secret: str) -
 def _with_short_paths(bootstrap: Bootstrap) -> Bootstrap:
     """Shortens the paths of Unix sockets, which then work only in this process."""
     with error_prefix("Cannot open the directory of a socket", OSError):
-        admin_socket = socket_paths.shorten(bootstrap.admin_socket)
-        agent_socket = socket_paths.shorten(bootstrap.agent.socket_path)
+        admin_socket = portable.shorten_socket_path(bootstrap.admin_socket)
+        agent_socket = portable.shorten_socket_path(bootstrap.agent.socket_path)
     agent = replace(bootstrap.agent, socket_path=agent_socket)
     return replace(bootstrap, admin_socket=admin_socket, agent=agent)
 

@@ -15,6 +15,7 @@ from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Cause, Finding, sentence
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
 from proconsul.raft.snapshots import make_directory
+from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
 from proconsul.util.errors import ProconsulError
@@ -91,9 +92,8 @@ class DirectoryStore:
                 with open(fd, "wb") as file:
                     shutil.copyfileobj(archive, file)
                     file.flush()
-                    os.fsync(fd)
-                    if hasattr(os, "posix_fadvise"):  # so that the disk is read, not the cache
-                        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                    portable.sync_file(fd)
+                    portable.drop_cached_pages(fd)
                 with unverified.open("rb") as stored:
                     verify(stored, sha256, str(self._path))
                 unverified.replace(self._path / name.file)

@@ -5,7 +5,6 @@ All functions block, and raise `OSError`.
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import time
@@ -18,7 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, portable
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.server")
@@ -30,8 +29,6 @@ JOIN_ONLY_FILE = "join-only"
 """Keeps a server whose data were set aside from founding a cluster. It contains the reason."""
 _LATEST_FILE = "log-inode"
 """It is beside Raft's directory, and reveals an earlier directory that was moved back."""
-_FS_IOC_GETVERSION = 0x80087601
-"""From linux/fs.h. ext4 and XFS reuse the number of an inode, but not its generation."""
 
 
 class DiskRecord(Struct, frozen=True):
@@ -55,10 +52,7 @@ def log_inode(directory: Path) -> str:
 
 def _inode(path: Path) -> str:
     with path.open("rb") as file:
-        try:
-            generation = fcntl.ioctl(file, _FS_IOC_GETVERSION, bytes(8)).hex()
-        except OSError:
-            generation = ""
+        generation = portable.inode_generation(file.fileno()).hex()
         return f"{os.fstat(file.fileno()).st_ino}-{generation}"
 
 
@@ -94,7 +88,7 @@ def write(directory: Path, record: DiskRecord) -> None:
     with new.open("wb") as file:
         file.write(msgspec.json.encode(replace(record, own_inode=_inode(new))))
         file.flush()
-        os.fsync(file.fileno())
+        portable.sync_file(file.fileno())
     new.replace(directory / FILE)
     atomic_file.sync_directory(directory)
 

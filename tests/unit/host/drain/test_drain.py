@@ -17,7 +17,7 @@ from proconsul.host.drain.envoy import Load, parse_load
 from proconsul.host.drain.instance import ProxiedInstance, find_proxy
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy_process import admin
-from proconsul.util import socket_paths
+from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import Agent, fake_agent
 
@@ -223,6 +223,6 @@ def test_a_link_to_the_admin_socket_of_another_user_is_refused(tmp_path: Path) -
     (own := tmp_path / "own").mkdir()
     os.chown(own, 65534, 65534)
     (own / "admin").symlink_to(tmp_path / "other")
-    other = socket_paths.shorten(str(tmp_path / "other"))
+    other = portable.shorten_socket_path(str(tmp_path / "other"))
     with socket.create_server(other, family=socket.AF_UNIX), pytest.raises(PermissionError):
         admin.request(f"unix://{own}/admin", "POST", "/healthcheck/fail", 5)
