@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 
 from proconsul.config import sockaddr
+from proconsul.host import unit_access
 from proconsul.host.privileges import as_user
 from proconsul.host.texts import (
     CONFIG_DIRECTORY,
@@ -32,9 +33,6 @@ from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")
-IN_HOME_DIRECTORY = (
-    "is in a home directory, where the service cannot read it. Install it below /opt"
-)
 
 
 def default_name() -> str:
@@ -93,11 +91,6 @@ def program() -> str:
     return os.path.abspath(shutil.which("proconsul") or Path(sys.executable).with_name("proconsul"))
 
 
-def is_in_home_directory(path: str) -> bool:
-    """Returns True if the sandbox of the units hides this file."""
-    return os.path.realpath(path).startswith(("/home/", "/root/"))
-
-
 def runs_systemd() -> bool:
     return Path("/run/systemd/system").is_dir()  # as in sd_booted(3)
 
@@ -113,8 +106,7 @@ def check_system(*, needs_systemd: bool) -> None:
             "systemd does not run on this machine: add -no-start or -dir DIRECTORY, and run the"
             " commands that are printed"
         )
-    if is_in_home_directory(program()):
-        raise CommandError(f"{program()} {IN_HOME_DIRECTORY}, or use -dir")
+    unit_access.check_installation(program())
 
 
 def check_port(

@@ -16,7 +16,7 @@ from proconsul.client import ApiError
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
 from proconsul.domain.enrolment.token_claims import ServiceSettings
 from proconsul.host import system as host
-from proconsul.host import texts, units
+from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
 from proconsul.host.installed import Installed
@@ -153,7 +153,7 @@ def _install(
 ) -> None:
     unit = sidecar.unit_of(service.id)
     if machine.has_units:
-        find_envoy()
+        unit_access.check_envoy(find_envoy())
     token_path = sidecar.token_path(machine, service.id)
     earlier = host.read(token_path).strip()
     # The instances of a service share one token, so that a deployment needs no primary.

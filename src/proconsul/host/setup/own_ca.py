@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.host import system as host
-from proconsul.host import texts
+from proconsul.host import texts, unit_access
 from proconsul.host.changes.actions import Announce, CheckPrivate, CreateDirectory, DeleteFile
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import new_token
@@ -60,9 +60,9 @@ class OutputState:
 def write_files(desired: OwnCaSpec, executor: Executor) -> None:
     """Writes the missing files. Raises `CommandError`, `OSError`."""
     installed = _observe(desired)
-    if host.is_in_home_directory(installed.program):
+    if refusal := unit_access.why_hidden(installed.program):
         executor.warn(
-            f"==> {installed.program} {host.IN_HOME_DIRECTORY}, or correct ExecStart in proconsul.service."
+            f"==> {refusal}. Install it below /opt, or correct ExecStart in proconsul.service."
         )
     executor.run(plan_files(installed, desired))
 

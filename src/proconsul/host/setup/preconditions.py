@@ -16,6 +16,7 @@ from proconsul.domain.enrolment.machines import (
     describe_roles,
 )
 from proconsul.host import system as host
+from proconsul.host import unit_access
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
 from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, MachineSpec
@@ -122,7 +123,8 @@ def plan_checks(
         addresses += [address for address in local if not isinstance(address, str)]
     plan: list[HostAction] = []
     if addresses:
-        plan.append(CheckCanStart(tuple(addresses), needs_envoy=adds_gateway or adds_edge))
+        needs_envoy = adds_gateway or adds_edge
+        plan.append(CheckCanStart(tuple(addresses), needs_envoy, desired.starts_units))
     if adds_edge:
         plan.append(CheckWebPorts(desired.edge_hosts))
     return plan
@@ -171,6 +173,7 @@ class CheckWebPorts(HostAction):
 class CheckCanStart(HostAction):
     addresses: tuple[Address, ...]
     needs_envoy: bool
+    starts_units: bool
 
     @override
     def describe(self) -> str:
@@ -184,6 +187,8 @@ class CheckCanStart(HostAction):
     @override
     def check(self, executor: Executor) -> None:
         if self.needs_envoy:
-            find_envoy()
+            envoy = find_envoy()
+            if self.starts_units:
+                unit_access.check_envoy(envoy)
         for address in self.addresses:
             host.check_port(address)

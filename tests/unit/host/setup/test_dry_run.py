@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.host import raft_log, sockets, texts, units
+from proconsul.host import raft_log, sockets, texts, unit_access, units
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import read_identity
@@ -56,6 +56,7 @@ class FakeSystem:
         patch.setattr(sockets, "is_protected", Mock())
         patch.setattr(startup, "wait_until_ready", self.effects.wait_until_ready)
         patch.setattr(preconditions, "find_envoy", Mock())
+        patch.setattr(unit_access, "check_envoy", Mock())
         patch.setattr(observation, "_primary_group", lambda _: None)
         patch.setattr(os, "fsync", lambda _: None)
         self.properties = {"ExecStart": f"{{ path={host.program()} ; }}"}
