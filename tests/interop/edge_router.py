@@ -66,7 +66,7 @@ class EdgeRouter:
         add_policies(self._assembly, listeners, inputs)
         resources = [*self.fixed, *self._assembly.resources]
         problems = self._assembly.finish().problems
-        # Filters are sent after routes, so only a second version of the routes proves their arrival.
+        # The fallbacks of filters follow the routes, so only a second version proves their arrival.
         for _ in range(2):
             self._version += 1
             routes = RouteConfiguration(name="routes", virtual_hosts=hosts)

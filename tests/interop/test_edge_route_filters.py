@@ -95,7 +95,7 @@ async def test_a_router_that_cannot_be_combined_fails_only_the_rule_concerned(
         ),
         router("a", {"PathRegex": r".*\.png"}, Service="b"),
     )
-    assert "begin its router's PathRegex with /new/" in problem
+    assert "begin its router's PathRegex with the new prefix" in problem
     assert (await edge.call("/old/x")).status == 500
     assert (await edge.call("/x.png")).service == "b"
     assert (await edge.call("/strip/x.png")).service == "b"

@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
 from proconsul.domain.mesh.edge.binding import ListenerBinding, Referents, bind_gateway
+from proconsul.domain.mesh.edge.protection import protected_services
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 
 Json = dict[str, Any]
@@ -85,4 +86,9 @@ def bind(*written: Json) -> tuple[Sequence[ListenerBinding], RouteInputs]:
     }
     referents = Referents(dict.fromkeys(SERVICES, "http"), jwt_providers=stored[c.JWT_PROVIDER])
     binding = bind_gateway(stored[c.API_GATEWAY]["edge"], stored[c.HTTP_ROUTE].values(), referents)
-    return binding.listeners, RouteInputs(chains, stored[c.ROUTE_POLICY], stored[c.JWT_PROVIDER])
+    return binding.listeners, RouteInputs(
+        chains,
+        stored[c.ROUTE_POLICY],
+        stored[c.JWT_PROVIDER],
+        protected_services(binding.listeners),
+    )

@@ -15,6 +15,10 @@ from proconsul.acl.filtering import require
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.gateway_policy import (
+    GATEWAY_POLICY,
+    GatewayPolicyConfigEntry,
+)
 from proconsul.domain.mesh.discovery_chain.graph import (
     COST_MAX,
     ChainError,
@@ -68,6 +72,21 @@ def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
 def check_permissive(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if the entry turns permissive mode on, and the entry `mesh` does not allow it."""
     refuse(permissive_problem(store.tables, entry))
+
+
+def check_ingress_policy(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if an ingress gateway would get a policy with a redirect."""
+    policy, ingress = (
+        entry if entry.kind == kind else store.config_entries.find(kind, entry.name)
+        for kind in (GATEWAY_POLICY, c.INGRESS_GATEWAY)
+    )
+    if ingress is None or not isinstance(policy, GatewayPolicyConfigEntry):
+        return
+    if entry in (policy, ingress) and (policy.redirect_to_https or policy.redirect_port):
+        raise RequestError(
+            f"the ingress gateway {go_quote(entry.name)} cannot redirect: remove RedirectToHTTPS and "
+            "RedirectPort from its gateway-policy, or use an API gateway"
+        )
 
 
 def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:

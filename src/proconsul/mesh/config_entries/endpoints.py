@@ -29,6 +29,7 @@ from proconsul.mesh.config_entries.admission import (
     OF_SERVICES,
     check_chain_sizes,
     check_derived_rows,
+    check_ingress_policy,
     check_permissive,
     require_certificate_support,
     require_for_entries,
@@ -87,6 +88,7 @@ class ConfigEntries:
         check_fit(context.store, entry)
         require_datacenter_support(context, entry)
         require_certificate_support(context, entry)
+        check_ingress_policy(context.store, entry)
         check_derived_rows(context.store, entry)
         if self._is_stored(self.refuse_unreadable(request)):
             await context.consistent_read()  # a deposed leader must not confirm a write

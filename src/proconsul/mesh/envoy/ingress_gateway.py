@@ -58,6 +58,7 @@ class IngressGatewaySnapshot:
     upstreams: Mapping[str, ResolvedUpstream]
     """By name, for every service of `links`."""
     policy: GatewayPolicyConfigEntry = field(default_factory=GatewayPolicyConfigEntry)
+    envoy_version: tuple[int, ...] = ()
 
 
 class _Service(NamedTuple):
@@ -91,6 +92,7 @@ def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assemb
                 hosts,
                 secured,
                 snapshot.policy,
+                snapshot.envoy_version,
             )
     if snapshot.policy.redirect_to_https or snapshot.policy.redirect_port:
         assembly.leave_out("the redirect to HTTPS", "it needs an API gateway")
@@ -139,6 +141,7 @@ def _listeners(
     hosts: Mapping[str, list[bytes]],
     secured: GatewayTLSConfig,
     policy: GatewayPolicyConfigEntry,
+    envoy_version: tuple[int, ...],
 ) -> Part:
     """Yields the listeners and the routes of one port."""
     link = services[0].link
@@ -159,7 +162,7 @@ def _listeners(
         transport = "tls" if chain.HasField("transport_socket") else "plaintext"
         set_leases(chain, peerings | holding(chain.name, transport))
     if link.protocol in HTTP_PROTOCOLS:
-        chains = [copy for chain in chains for copy in client_chains(chain, policy)]
+        chains = [copy for chain in chains for copy in client_chains(chain, policy, envoy_version)]
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.extend(chains)

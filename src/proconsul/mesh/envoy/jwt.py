@@ -7,7 +7,7 @@ filter or its keys are missing, no claims are recorded, and the request is denie
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from envoy.config.core.v3.base_pb2 import DataSource
@@ -57,17 +57,17 @@ def with_keyless_fallback(resource: XdsResource) -> XdsResource:
     filters = (filter_ for chain in listener.filter_chains for filter_ in chain.filters)
     for manager in edit_configs(filters, HttpConnectionManager):
         for settings in edit_configs(manager.http_filters, config_pb2.JwtAuthentication):
-            drop_local_keys(settings)
+            drop_local_keys(settings.providers.values())
     fallback = XdsResource.of(resource.name, listener)
     return resource if fallback == resource else replace(resource, fallback=fallback)
 
 
-def drop_local_keys(settings: config_pb2.JwtAuthentication) -> None:
+def drop_local_keys(providers: Iterable[config_pb2.JwtProvider]) -> None:
     """Makes the providers with local keys accept no token."""
     unreachable = config_pb2.RemoteJwks(
         http_uri={"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
     )
-    for provider in settings.providers.values():
+    for provider in providers:
         if provider.HasField("local_jwks"):
             # The provider must stay, because it removes forged payload headers.
             provider.remote_jwks.CopyFrom(unreachable)

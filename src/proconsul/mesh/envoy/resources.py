@@ -35,7 +35,7 @@ FILTER = TYPE_PREFIX + "envoy.config.core.v3.TypedExtensionConfig"
 # Make before break, after "eventual consistency considerations" in Envoy's description of xDS: Envoy gets
 # a destination before anything leads there, and loses it when nothing leads there any more.
 DESTINATIONS = (CLUSTER, ENDPOINT, SECRET)
-ENTRANCES = (LISTENER, ROUTE, FILTER)
+ENTRANCES = (LISTENER, FILTER, ROUTE)
 SENDING_ORDER = DESTINATIONS + ENTRANCES
 """New and changed resources are sent in this order. Removals are sent the other way round."""
 

@@ -134,6 +134,7 @@ class Bootstrap:
             runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
         if self.heap_bytes_max:
             limit_heap(document.setdefault("overload_manager", {}), self.heap_bytes_max)
+            document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
         if self.has_tunnels:
             document["bootstrap_extensions"] = tunnel_extensions()
             document["node"]["metadata"][TUNNELS_KEY] = "1"

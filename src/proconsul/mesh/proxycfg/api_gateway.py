@@ -25,6 +25,7 @@ from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY
 from proconsul.domain.mesh.config_entries.status import EntryStatus
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE
 from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
+from proconsul.domain.mesh.edge.tokens import provider_choices
 from proconsul.mesh.envoy.edge.certificates import CertificateEntry, CertificateFileState
 from proconsul.mesh.envoy.edge.gateway import APIGatewaySnapshot
 from proconsul.mesh.envoy.edge.routes import RouteInputs
@@ -36,6 +37,9 @@ from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.util.steps import Steps
+
+PROVIDERS_LINGER_S = 60.0
+"""A list of providers stays this long after its last rule, because filters are sent before routes."""
 
 
 def api_gateway_snapshot(
@@ -65,6 +69,8 @@ def api_gateway_snapshot(
             upstreams[backend] = upstream
         yield
     chains = {backend: upstream.chain for backend, upstream in upstreams.items()}
+    choices = provider_choices(entry.listeners or (), http_routes.values())
+    recent = inputs.linger("JWT providers", choices, PROVIDERS_LINGER_S)
     return APIGatewaySnapshot(
         trust=trust,
         leaf=leaf,
@@ -72,9 +78,15 @@ def api_gateway_snapshot(
         entry=entry,
         policy=policy,
         routes=routes,
-        route_inputs=RouteInputs(chains=chains, policies=route_policies, providers=providers),
+        route_inputs=RouteInputs(
+            chains=chains,
+            policies=route_policies,
+            providers=providers,
+            recent_choices=recent - choices,
+        ),
         upstreams=upstreams,
         certificates=list(_certificates(entry, agent, inputs)),
+        envoy_version=inputs.envoy_version,
         thumbprints=thumbprints_of(acme_entries.values()),
     )
 

@@ -56,6 +56,7 @@ def ingress_gateway_snapshot(
         links=tuple(served),
         upstreams=upstreams,
         policy=policy or GatewayPolicyConfigEntry(),
+        envoy_version=inputs.envoy_version,
     )
 
 

@@ -56,8 +56,8 @@ class ProxyInputs:
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
         self._derived: dict[Hashable, tuple[Any, Any]] = {}
-        self._present: dict[str, frozenset[str]] = {}
-        self._lingering: dict[str, dict[str, asyncio.TimerHandle]] = {}
+        self._present: dict[str, frozenset[Any]] = {}
+        self._lingering: dict[str, dict[Any, asyncio.TimerHandle]] = {}
         self.problems: list[str] = []
         """What the last run has left out, and why."""
         self.is_token_unknown = False
@@ -151,14 +151,14 @@ class ProxyInputs:
         self._derived[function, slot] = arguments, value
         return value
 
-    def linger(self, name: str, members: frozenset[str], duration_s: float) -> frozenset[str]:
+    def linger(self, name: str, members: frozenset[T], duration_s: float) -> frozenset[T]:
         """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`.
 
         `name` tells the sets of a proxy apart. A restart of the agent forgets them.
         """
         timers = self._lingering.setdefault(name, {})
 
-        def expire(member: str) -> None:
+        def expire(member: T) -> None:
             del timers[member]
             self.changed.set()
 

@@ -199,3 +199,12 @@ async def test_consul_gets_no_listener_that_it_would_serve_unprotected(server: S
         assert bool(streamed.value["edge"].listeners) == is_open
         assert await has_listeners(*c.LOCAL_KINDS) == is_open
         assert await has_listeners(c.SERVICE_FAILOVER)
+
+
+async def test_an_ingress_gateway_cannot_have_a_redirect(server: Server) -> None:
+    policy = {"Kind": "gateway-policy", "RedirectToHTTPS": "always"}
+    ingress = {"Kind": "ingress-gateway"}
+    for name, first, second in (("a", policy, ingress), ("b", ingress, policy)):
+        await write(server, first | {"Name": name})
+        with pytest.raises(ProconsulError, match="cannot redirect"):
+            await write(server, second | {"Name": name})

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from envoy.config.route.v3.route_components_pb2 import Route
 
+from proconsul.domain.diagnosis.edge_summary import UrlRequest
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.edge.conditions import route_conditions
 from proconsul.domain.mesh.edge.precedence import EdgeRequest, find_candidate, route_table
+from proconsul.domain.mesh.edge.protection import with_lookalikes
 from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.mesh.edge.inspection.state import BoundEdge
+from proconsul.mesh.edge.inspection.tracing import trace_request
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge import routes
 from proconsul.mesh.envoy.http import RBAC_FILTER
 from proconsul.mesh.envoy.jwt import JWT_FILTER
-from tests.support.edge_routes import Json, bind, gateway, route, rule, token_of
+from tests.support.edge_routes import Json, bind, gateway, provider, route, rule, token_of
 
 
 def translate(*entries: Json) -> list[Route]:
@@ -99,3 +106,84 @@ def test_only_the_first_condition_for_a_header_applies() -> None:
 def test_an_unsafe_or_ineffective_policy_is_refused(fields: Json, message: str) -> None:
     with pytest.raises(InvalidEntryError, match=message):
         from_map({"Kind": "route-policy", "Name": "r", **fields}).validate()
+
+
+def router(http: Json, **destination: object) -> Json:
+    rows = [{"Match": {"HTTP": http}, "Destination": destination}]
+    return {"Kind": "service-router", "Name": "b", "Routes": rows}
+
+
+def inspected(*entries: Json) -> BoundEdge:
+    defaults = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+    return BoundEdge(
+        "dc1", (from_map(row).normalize() for row in (defaults, gateway({}), *entries)), (), 0
+    )
+
+
+def is_diagnosed(state: BoundEdge) -> bool:
+    request = UrlRequest(scheme="http", host="a.test", port=80, path="/x")
+    return any(share.step.fault for share in trace_request(state, "edge", request).backends)
+
+
+def has_failure(*entries: Json) -> bool:
+    return any(row.direct_response.status == 500 for row in translate(*entries))
+
+
+@pytest.mark.parametrize(
+    "diversion",
+    [
+        router({"PathPrefix": "/"}, Service="A"),
+        {"Kind": "service-splitter", "Splits": [{"Service": "a", "Weight": 100}]},
+        {"Kind": "service-resolver", "Redirect": {"Service": "a", "Datacenter": "dc2"}},
+        {"Kind": "service-resolver", "Failover": {"*": {"Service": "a"}}},
+        {"Kind": "service-defaults", "ExternalSNI": "anything"},
+    ],
+)
+def test_a_backend_reaches_a_protected_service_only_if_its_rule_allows_it(diversion: Json) -> None:
+    others = route("admin", rule("/admin", JWT=token_of("p"))), diversion | {"Name": "b"}
+    for own, is_refused in (
+        (rule("/", "b"), True),
+        (rule("/", "b", JWT=token_of("q")), True),
+        (rule("/", "b", JWT=token_of("p")), False),
+        (rule("/") | {"Services": [{"Name": "b"}, {"Name": "a", "Weight": 0}]}, False),
+    ):
+        assert has_failure(route("r", own), *others) == is_refused
+        assert is_diagnosed(inspected(route("r", own), *others)) == is_refused
+
+
+def test_a_router_cannot_forge_claims() -> None:
+    forging = router({"PathPrefix": "/"}, Service="c", RequestHeaders={"Set": {"Payload-P": "x"}})
+    assert has_failure(route("r", rule("/", "b")), forging, provider("p"))
+
+
+def test_other_spellings_of_a_protected_path_are_refused_unless_a_rule_names_them() -> None:
+    rules = rule("/admin", JWT=token_of("p")), rule("/Admin"), rule("/admin/open"), rule("/")
+    table = with_lookalikes(route_table(bind(route("r", *rules))[0]))
+    paths = ("/ADMIN", "/admin;x/y", "/admin", "/Admin", "/admin/open", "/admins")
+    found = {path: find_candidate(table, EdgeRequest("a.test", path)) for path in paths}
+    assert {path for path, row in found.items() if not row or row.is_lookalike} == set(paths[:2])
+
+
+def test_a_large_router_fails_only_its_own_backend(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(routes, "RESOURCE_BYTES_MAX", 10_000)
+    victim = rule("/", Headers=[{"Set": {"x": "x" * 4000}}])
+    others = [route(name, rule(f"/{name}", "b", "exact")) for name in "xyz"]
+    for size in (2000, 12_000):
+        large = router({"PathPrefix": "/"}, RequestHeaders={"Set": {"x": "x" * size}})
+        entries = route("shared", victim, rule("/b", "b", "exact")), *others, large
+        assert has_failure(*entries)
+        assert translate(*entries)[-1].route.cluster.startswith("a.")
+
+
+def test_the_status_and_the_diagnosis_report_exactly_the_routers_that_fail() -> None:
+    filters: list[Json] = [{}, *({"URLRewrite": {"Path": path}} for path in ("/", "/new"))]
+    filters += ({"Headers": [{"Set": {"H": value}}]} for value in ("1", "%HOSTNAME%"))
+    conditions: list[Json] = [{"PathRegex": text} for text in (".*png", "/new/.*")]
+    conditions += (
+        {"Header": [{"Name": "h", **test}]} for test in ({"Exact": "1"}, {"Present": True})
+    )
+    for kind, changes, http in product(("exact", "prefix", "regex"), filters, conditions):
+        entries = route("r", rule("/x", "b", kind, **changes)), router(http)
+        state = inspected(*entries)
+        is_reported = route_conditions(state.routes[0], {})[0].status == "False"
+        assert is_reported == is_diagnosed(state) == has_failure(*entries), entries

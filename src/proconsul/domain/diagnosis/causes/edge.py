@@ -95,6 +95,13 @@ INVALID_ROUTE = Cause(
     "A route has no backend, or Consul has stored a route that proconsul would refuse.",
     investigate(f"correct it, and write it again. {_READ} with its Status"),
 )
+BACKEND_ROUTING = Cause(
+    "edge-backend-routing",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "The API gateway does not follow a backend's router, splitter or resolver.",
+    investigate("change the route as the reason says, or change that entry of the backend"),
+)
 BACKEND_PROTOCOL = Cause(
     "edge-backend-protocol",
     Component.CONFIGURATION,

@@ -8,7 +8,7 @@ in Consul's terms, and `precedence` orders the routes of one listener.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,
@@ -23,6 +23,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
 from proconsul.domain.mesh.edge.hostnames import hostname_covers, listener_pattern
+from proconsul.domain.mesh.edge.routers import RouterConditions, RouterConflict, find_conflicts
 
 RouteEntry = HTTPRouteConfigEntry | TCPRouteConfigEntry
 
@@ -39,6 +40,8 @@ class Referents:
     certificates: Container[tuple[str, str]] = ()
     """The (kind, name) of the certificates that exist."""
     jwt_providers: Container[str] = ()
+    routers: Mapping[str, RouterConditions] = field(default_factory=dict)
+    """By backend. Proxies omit them, because they meet the conflicts as they translate."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,7 @@ class CheckedRoute:
     """Their share of the requests gets status 500."""
     missing_jwt_providers: frozenset[str]
     """They verify no token."""
+    conflicts: tuple[RouterConflict, ...] = ()
 
     @property
     def valid_backends(self) -> list[str]:
@@ -154,6 +158,9 @@ def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
             name for name in backends_of(route) if referents.protocols.get(name) not in protocols
         ),
         missing_jwt_providers=_missing_providers(route.jwt_providers(), referents),
+        conflicts=tuple(find_conflicts(route, referents.routers))
+        if isinstance(route, HTTPRouteConfigEntry)
+        else (),
     )
 
 

@@ -111,6 +111,8 @@ def _route_acceptance(route: CheckedRoute) -> _Statement:
             f"{protocols} in the service-defaults of {_list_names(route.invalid_backends)}"
         )
         return False, "InvalidDiscoveryChain", message
+    if route.conflicts:
+        return False, "InvalidDiscoveryChain", f"route {route.conflicts[0].describe()}"
     return True, ACCEPTED, "route is valid"
 
 

@@ -40,18 +40,23 @@ from proconsul.domain.mesh.edge.binding import (
     backends_of,
     listener_providers,
 )
+from proconsul.domain.mesh.edge.routers import RouterConditions
 
 
 def route_referents(route: RouteEntry, find: Find, datacenter: str) -> Referents:
-    """Looks up the protocols of a route's backends, and its JWT providers."""
+    """Looks up the protocols and routers of a route's backends, and its JWT providers."""
     protocols = {}
+    routers = {}
     entries = ChainEntries.of(find)
     for backend in backends_of(route):
         graph = Graph(backend, datacenter, entries)
         with suppress(ChainError):
             graph.assemble()
             protocols[backend] = graph.protocol
-    return Referents(protocols, jwt_providers=_existing_providers(route.jwt_providers(), find))
+        if router := entries.router(backend):
+            routers[backend] = RouterConditions.of(router)
+    providers = _existing_providers(route.jwt_providers(), find)
+    return Referents(protocols, jwt_providers=providers, routers=routers)
 
 
 def gateway_referents(gateway: APIGatewayConfigEntry, find: Find) -> Referents:

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from proconsul.domain.golang.regexp import RegexpError, check_for_envoy, matches_whole
+from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 from proconsul.domain.mesh.config_entries.http_route import (
@@ -26,6 +26,7 @@ from proconsul.domain.mesh.config_entries.http_route import (
 )
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
 from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
+from proconsul.domain.mesh.edge.paths import normalize_path, value_matches
 
 _PATH_RANKS = {"exact": 0, "regex": 1, "prefix": 2}
 
@@ -41,6 +42,8 @@ class Candidate:
     match_index: int
     match: HTTPMatch
     """It always has a path, and a prefix has no trailing slash. No name occurs twice in a list."""
+    is_lookalike: bool = False
+    """True if it only refuses other spellings of the rule's path. See `protection`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,23 +102,6 @@ def candidates_of(listener: APIGatewayListener, route: CheckedRoute) -> Iterator
             yield Candidate(listener, route, rule_index, rule, match_index, _normalize(usable))
 
 
-def value_matches(kind: str, wanted: str, value: str | None) -> bool:
-    """Evaluates a condition for a header or a parameter. None is absent. Raises `RegexpError`."""
-    if value is None:
-        return False
-    match kind:
-        case "present":
-            return True
-        case "prefix":
-            return value.startswith(wanted)
-        case "suffix":
-            return value.endswith(wanted)
-        case "regex":
-            return matches_whole(wanted, value)
-        case _:
-            return value == wanted
-
-
 def _by_declared_hostname(binding: ListenerBinding, accepted: str) -> RouteTable:
     """Returns the sorted matches for each hostname. A route without any has that of the listener."""
     declared: RouteTable = defaultdict(list)
@@ -143,9 +129,7 @@ def _rank(candidate: Candidate) -> tuple[int | str, ...]:
 
 
 def _normalize(match: HTTPMatch) -> HTTPMatch:
-    path = match.path
-    if path.match not in ("exact", "regex") or not path.value:
-        path = HTTPPathMatch("prefix", path.value.rstrip("/"))
+    path = normalize_path(match.path)
     headers = (replace(header, name=header.name.lower()) for header in match.headers or ())
     return HTTPMatch(
         _first_by_name(headers), match.method.upper(), path, _first_by_name(match.query or ())

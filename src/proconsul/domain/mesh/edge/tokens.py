@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
-from proconsul.domain.mesh.config_entries.http_route import HTTPRouteRule
+from proconsul.domain.mesh.config_entries.http_route import HTTPRouteConfigEntry, HTTPRouteRule
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTProvider,
     IntentionJWTRequirement,
+    provider_names,
 )
+from proconsul.domain.mesh.edge.binding import RouteEntry
 
 
 def required_token(
@@ -23,6 +27,20 @@ def required_token(
     if override and override.providers:
         return _override(own, override) if own else override
     return own
+
+
+def provider_choices(
+    listeners: Sequence[APIGatewayListener], routes: Iterable[RouteEntry]
+) -> frozenset[frozenset[str]]:
+    """Returns each list of providers that a rule would accept on one of the listeners."""
+    return frozenset(
+        frozenset(provider_names(required))
+        for route in routes
+        if isinstance(route, HTTPRouteConfigEntry)
+        for rule in route.rules or ()
+        for listener in listeners
+        if (required := required_token(listener, rule))
+    )
 
 
 def _override(

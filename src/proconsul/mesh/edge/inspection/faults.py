@@ -64,6 +64,8 @@ def route_faults(state: BoundEdge, route: CheckedRoute) -> Iterator[EdgeFault]:
         yield entry_fault(causes.INVALID_ROUTE, entry, "has no backend")
     elif route.invalid_backends:
         yield protocol_fault(entry, route.invalid_backends)
+    elif route.conflicts:
+        yield entry_fault(causes.BACKEND_ROUTING, entry, route.conflicts[0].describe())
     elif route.missing_jwt_providers:
         yield provider_fault(entry, route.missing_jwt_providers)
     elif not entry.parents:

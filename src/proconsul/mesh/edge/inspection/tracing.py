@@ -27,6 +27,8 @@ from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
 from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
 from proconsul.domain.mesh.edge.ports import (
     UNREDIRECTED_PATH,
     listeners_by_port,
@@ -40,6 +42,11 @@ from proconsul.domain.mesh.edge.precedence import (
     find_candidate,
     route_table,
 )
+from proconsul.domain.mesh.edge.protection import (
+    forbidden_nodes,
+    protected_services,
+    with_lookalikes,
+)
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.edge.inspection.certificates import certificate_step
 from proconsul.mesh.edge.inspection.faults import (
@@ -51,7 +58,7 @@ from proconsul.mesh.edge.inspection.faults import (
 from proconsul.mesh.edge.inspection.state import BoundEdge, declared_hosts
 from proconsul.util.listing import some_names
 
-_ESCAPED_SLASH = re.compile(r"(?i)%2f|%5c|\\")
+_ESCAPED_SLASH = re.compile(r"(?i)%2f|%5c|\\|/(\.|%2e){0,2};")
 
 
 def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTrace:
@@ -62,7 +69,7 @@ def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTr
         gateway=gateway,
         steps=(*tracer.steps, *(_policy_steps(state, candidate) if candidate else ())),
         requests=tuple(tracer.requests),
-        backends=tuple(_shares(candidate)) if candidate else (),
+        backends=tuple(_shares(state, gateway, candidate)) if candidate else (),
         knows_host=any(
             gateway in gateways_of(route.entry) for route in _routes_for(state, request.host)
         ),
@@ -123,14 +130,12 @@ class _Tracer:
         if _ESCAPED_SLASH.search(request.path) or any(
             "_" in name for name in request.headers or ()
         ):
-            reason = (
-                "may refuse or change an escaped slash, a backslash, or a header with an underscore"
-            )
+            reason = "may refuse or change an escaped slash, a backslash, `..;`, or `_` in a header"
             self._fail("route", causes.NOT_EVALUATED, reason)
             return None
         routed = _as_routed(request)
         try:
-            candidate = find_candidate(route_table(listeners), routed)
+            candidate = find_candidate(with_lookalikes(route_table(listeners)), routed)
         except RegexpError:
             self._fail("route", causes.NOT_EVALUATED, "has a very large regular expression")
             return None
@@ -138,6 +143,12 @@ class _Tracer:
             self._explain_miss(routed)
             return None
         route = candidate.route
+        if candidate.is_lookalike:
+            reason = (
+                f"responds with 404 to another spelling of a path that {route.entry.name} protects"
+            )
+            self._fail("route", causes.NO_ROUTE, reason)
+            return None
         if route.problem or not any(service.weight for service in candidate.rule.services or ()):
             reason = (
                 "takes the request and responds with 500, because it is invalid or has no backend"
@@ -228,7 +239,7 @@ def _policy_steps(state: BoundEdge, candidate: Candidate) -> Iterator[EdgeStep]:
         yield EdgeStep("jwt", fault=fault)
 
 
-def _shares(candidate: Candidate) -> Iterator[BackendShare]:
+def _shares(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[BackendShare]:
     services = [service for service in candidate.rule.services or () if service.weight]
     total = sum(service.weight for service in services)
     for service in services:
@@ -237,4 +248,23 @@ def _shares(candidate: Candidate) -> Iterator[BackendShare]:
         )
         if service.name in candidate.route.invalid_backends:
             step = EdgeStep("backend", fault=protocol_fault(candidate.route.entry, [service.name]))
+        elif reason := _routing_problem(state, gateway, candidate, service.name):
+            fault = entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, reason)
+            step = EdgeStep("backend", fault=fault)
         yield BackendShare(service.name, step)
+
+
+def _routing_problem(
+    state: BoundEdge, gateway: str, candidate: Candidate, backend: str
+) -> str | None:
+    """Returns why some or all requests for a valid backend get status 500."""
+    place = (candidate.rule_index, candidate.match_index, backend)
+    for conflict in candidate.route.conflicts:
+        if (conflict.rule_index, conflict.match_index, conflict.backend) == place:
+            return conflict.describe()
+    if protected := protected_services(state.listeners(gateway)):
+        request = CompileRequest(backend, state.datacenter, "consul", state.datacenter)
+        chain = compile_chain(request, ChainEntries.of(state.find))
+        for reason in forbidden_nodes(candidate, chain, protected).values():
+            return f"responds with 500 to some or all requests for {backend}: {reason}"
+    return None

@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.headers import HEADERS_MAX, HeaderChan
 from proconsul.domain.mesh.config_entries.http_route import HTTPFilters, HTTPRouteRule, HTTPService
 from proconsul.domain.mesh.config_entries.kinds import ServiceRoute, ServiceRouteDestination
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
+from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.edge import matches
@@ -59,7 +60,7 @@ def backend_routes(
             continue
         matches.add_conditions(inner.match, candidate.match)
         _set_default_timeout(inner.route)
-        for paths in matches.path_sets(candidate.match.path, rewrite.path if rewrite else ""):
+        for paths in path_sets(candidate.match.path, rewrite.path if rewrite else ""):
             route = deepcopy(inner)
             if matches.restrict_paths(route, paths):
                 yield from _split(route, share, changes)

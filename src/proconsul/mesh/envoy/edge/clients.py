@@ -13,6 +13,7 @@ from envoy.config.core.v3.address_pb2 import CidrRange
 from envoy.config.core.v3.base_pb2 import HeaderValue
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as mutation_pb2
+from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
     HttpFilter,
@@ -26,17 +27,20 @@ from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyCon
 from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, duration
 from proconsul.mesh.envoy.http import limit_connection_age
 from proconsul.mesh.envoy.resources import edit_configs, pack
+from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 
 CONNECTION_S_MAX = 300.0
 """After this time, a client has to send new requests on a new connection, which has the current policy."""
 HEADERS_TIMEOUT_S = 30.0
 STREAMS_MAX = 100
 CONNECTION_WINDOW_BYTES = 1 << 20
-# Envoys of older dataplanes cannot remove headers by a prefix.
+_HIDDEN_DOTS = r"(?i).*/((\.|%2e){1,2};|;[^/]*/).*"
+_PREFIXES_SINCE = (1, 37)
+"""Older Envoys get only the following lists, because they may reject a removal by prefix."""
 _FORWARDING_HEADERS = (
     "forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-prefix",
     "x-forwarded-proto", "x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-server",
-    "x-forwarded-ssl", "x-forwarded-uri", "x-real-ip",
+    "x-forwarded-ssl", "x-forwarded-uri", "x-original-url", "x-real-ip", "x-rewrite-url",
 )  # fmt: skip
 _ENVOY_HEADERS = (
     "x-envoy-attempt-count", "x-envoy-decorator-operation", "x-envoy-downstream-service-cluster",
@@ -60,22 +64,44 @@ def set_edge_defaults(manager: HttpConnectionManager) -> None:
     # The guide's 64 KiB would limit an upload to 5 Mbit/s at a round trip of 100 ms.
     http2.initial_stream_window_size.value = BUFFER_BYTES_MAX
     http2.initial_connection_window_size.value = CONNECTION_WINDOW_BYTES
+    limit_connection_age(manager, CONNECTION_S_MAX)
+    manager.http_filters.insert(0, _ambiguity_filter())
 
 
-def client_chains(template: FilterChain, policy: GatewayPolicyConfigEntry) -> Iterator[FilterChain]:
+def _ambiguity_filter() -> HttpFilter:
+    """Refuses requests that a backend would take for those of another rule.
+
+    Servlet containers read `/open/..;/admin` as `/admin`. An upgrade loses its method in HTTP/2.
+    """
+    settings = RBAC(rules={"action": "DENY"})
+    policy = settings.rules.policies["ambiguous"]
+    policy.principals.add(any=True)
+    policy.permissions.add(url_path={"path": string_matcher(regex=_HIDDEN_DOTS)})
+    upgrade = policy.permissions.add().and_rules.rules
+    upgrade.add(header=header_matcher("upgrade", string_matcher(regex="(?i).*websocket.*")))
+    upgrade.add(header=header_matcher(":method", string_matcher(exact="GET"), invert=True))
+    return HttpFilter(name="proconsul.ambiguous_requests", typed_config=pack(settings))
+
+
+def client_chains(
+    template: FilterChain, policy: GatewayPolicyConfigEntry, envoy_version: tuple[int, ...]
+) -> Iterator[FilterChain]:
     """Yields a copy of an HTTP filter chain for all clients, and one for trusted proxies if there are any."""
     networks = sorted({ip_network(text) for text in policy.trusted_proxies or ()}, key=str)
     proxies = [
         CidrRange(address_prefix=str(row.network_address), prefix_len={"value": row.prefixlen})
         for row in networks
     ]
-    yield _chain_for(template, policy, ())
+    yield _chain_for(template, policy, (), envoy_version)
     if proxies:
-        yield _chain_for(template, policy, proxies)
+        yield _chain_for(template, policy, proxies, envoy_version)
 
 
 def _chain_for(
-    template: FilterChain, policy: GatewayPolicyConfigEntry, proxies: Sequence[CidrRange]
+    template: FilterChain,
+    policy: GatewayPolicyConfigEntry,
+    proxies: Sequence[CidrRange],
+    envoy_version: tuple[int, ...],
 ) -> FilterChain:
     chain = FilterChain()
     chain.CopyFrom(template)
@@ -87,10 +113,12 @@ def _chain_for(
         if proxies:
             chain.name += "~proxies"
             chain.filter_chain_match.source_prefix_ranges.extend(proxies)
-            _remove_headers(manager, _ENVOY_HEADERS)
+            _remove_headers(manager, _ENVOY_HEADERS, ["x-envoy-"], envoy_version)
+            limit_connection_age(manager, CONNECTION_S_MAX)  # Otherwise trust could not be revoked.
             _find_client_behind(manager, proxies)
         else:
-            _remove_headers(manager, _FORWARDING_HEADERS + _ENVOY_HEADERS)
+            prefixes = ["x-envoy-", "x-forwarded-"]
+            _remove_headers(manager, _FORWARDING_HEADERS + _ENVOY_HEADERS, prefixes, envoy_version)
             manager.use_remote_address.value = True
             manager.preserve_external_request_id = True  # as in Consul
     return chain
@@ -98,7 +126,6 @@ def _chain_for(
 
 def _set_limits(manager: HttpConnectionManager, policy: GatewayPolicyConfigEntry) -> None:
     common = manager.common_http_protocol_options
-    limit_connection_age(manager, CONNECTION_S_MAX)
     for timeout, wanted_ns in (
         (manager.request_headers_timeout, policy.request_headers_timeout_ns),
         (manager.stream_idle_timeout, policy.stream_idle_timeout_ns),
@@ -115,9 +142,16 @@ def _set_limits(manager: HttpConnectionManager, policy: GatewayPolicyConfigEntry
         manager.path_with_escaped_slashes_action = actions.Value(action)
 
 
-def _remove_headers(manager: HttpConnectionManager, names: Sequence[str]) -> None:
+def _remove_headers(
+    manager: HttpConnectionManager,
+    names: Sequence[str],
+    prefixes: Sequence[str],
+    envoy_version: tuple[int, ...],
+) -> None:
     """Removes headers before Envoy evaluates or sets any."""
     removal = early_mutation_pb2.HeaderMutation(mutations=[{"remove": name} for name in names])
+    for prefix in prefixes if envoy_version >= _PREFIXES_SINCE else ():
+        removal.mutations.add().remove_on_match.key_matcher.prefix = prefix
     manager.early_header_mutation_extensions.add(name="forged", typed_config=pack(removal))
 
 

@@ -7,7 +7,7 @@ routes to listeners itself, and so never waits for the statuses that the leader 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
@@ -24,7 +24,8 @@ from proconsul.domain.mesh.edge.binding import (
     bind_checked,
     check_route,
 )
-from proconsul.domain.mesh.edge.ports import Ports, listeners_by_port, redirect_table
+from proconsul.domain.mesh.edge.ports import listeners_by_port, redirect_table
+from proconsul.domain.mesh.edge.protection import protected_services
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.certificates import (
@@ -37,7 +38,7 @@ from proconsul.mesh.envoy.edge.certificates import (
 )
 from proconsul.mesh.envoy.edge.challenges import add_challenges
 from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
-from proconsul.mesh.envoy.edge.policies import add_policies
+from proconsul.mesh.envoy.edge.policies import add_policies, limit_port
 from proconsul.mesh.envoy.edge.redirects import add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
@@ -65,6 +66,7 @@ class APIGatewaySnapshot:
     certificates: Sequence[tuple[CertificateEntry, CertificateFileState]] = field(repr=False)
     thumbprints: Mapping[str, str] = field(default_factory=dict)
     """The ACME account of each hostname whose challenges the gateway responds to."""
+    envoy_version: tuple[int, ...] = ()
 
 
 def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -79,12 +81,11 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:
             _add_listeners(assembly, snapshot, usable, certificates)
-    http = {port: rows for port, rows in ports.items() if rows[0].listener.protocol == "http"}
     assembly.share_group(
         "the routes",
         gateway,
         _add_routes,
-        http,
+        binding,
         snapshot.route_inputs,
         snapshot.policy,
         snapshot.thumbprints,
@@ -136,7 +137,7 @@ def _add_listeners(
     port = GatewayPort(snapshot.leaf.service, snapshot.addresses, first.listener.port, served)
     name = f"port {port.number}"
     if first.listener.protocol == "http":
-        assembly.add(name, http_listeners, port, snapshot.policy)
+        assembly.add(name, http_listeners, port, snapshot.policy, snapshot.envoy_version)
     elif first.attachments:
         upstream = snapshot.upstreams[first.attachments[0].route.valid_backends[0]]
         assembly.add(name, tcp_listeners, port, upstream.chain, upstream.leases)
@@ -144,16 +145,23 @@ def _add_listeners(
 
 def _add_routes(
     assembly: Assembly,
-    ports: Ports,
+    binding: GatewayBinding,
     inputs: RouteInputs,
     policy: GatewayPolicyConfigEntry,
     thumbprints: Mapping[str, str],
 ) -> None:
     """Adds the routes of all HTTP ports, each named after its port."""
+    ports = {
+        port: rows
+        for port, rows in listeners_by_port(binding).items()
+        if rows[0].listener.protocol == "http"
+    }
+    inputs = replace(inputs, protected=protected_services(binding.listeners))
     add_policies(assembly, [bound for rows in ports.values() for bound in rows], inputs)
     for port, listeners in ports.items():
         routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
         routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
+        limit_port(routes, inputs)
         add_redirects(routes, redirect_table(ports, port, policy))
         if not any(bound.listener.tls.is_enabled for bound in listeners):
             add_challenges(routes, thumbprints)

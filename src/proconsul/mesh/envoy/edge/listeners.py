@@ -54,14 +54,16 @@ class GatewayPort(Struct, frozen=True):
         return any(served.listener.tls.is_enabled for served in self.listeners)
 
 
-def http_listeners(port: GatewayPort, policy: GatewayPolicyConfigEntry) -> Part:
+def http_listeners(
+    port: GatewayPort, policy: GatewayPolicyConfigEntry, envoy_version: tuple[int, ...]
+) -> Part:
     """Yields the listeners of an HTTP port. Their connections last as long as the port is open."""
     manager = _connection_manager(port)
     chains: list[FilterChain] = []
     for chain in _transport_chains(port, alpn_of("http2")):
         chain.filters.append(manager)
         set_leases(chain, holding("http"))
-        chains += client_chains(chain, policy)
+        chains += client_chains(chain, policy, envoy_version)
     return _listeners(port, "http", chains)
 
 

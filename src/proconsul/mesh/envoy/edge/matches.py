@@ -7,55 +7,16 @@ any change. Each condition of the router is therefore translated into one for th
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 
 from envoy.config.route.v3.route_components_pb2 import HeaderMatcher, Route, RouteMatch
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.golang.regexp import check_for_envoy
-from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
-from proconsul.domain.mesh.edge.precedence import value_matches
+from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPValueMatch
+from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, value_matches
+from proconsul.domain.mesh.edge.routers import TWO_EXPRESSIONS, VARIABLE_HEADER, has_variable
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
-
-_LITERAL_START = re.compile(r"(\(\?i\))?\^?((?:(?:[-\w/~%]|\\[^\w\s])(?![?*+{]))*)(.*)", re.DOTALL)
-"""Splits an expression into the flag for ignoring case, its literal beginning, and the rest."""
-_QUOTED = re.compile(r"\\Q.*?(?:\\E|\Z)|\\[^A]|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*+\]", re.DOTALL)
-
-
-@dataclass(frozen=True, slots=True)
-class PathSet:
-    """Paths as Envoy matches them: `kind` is "exact", "regex", or "prefix" for a prefix of characters."""
-
-    kind: str
-    value: str
-    rewrite: str = ""
-    """Unless it is empty, it replaces the part that has matched."""
-    ignores_case: bool = False
-
-    def contains(self, path: str) -> bool:
-        """Returns True if the path belongs to the set. Raises `RegexpError`."""
-        if self.ignores_case:
-            return value_matches(self.kind, self.value.lower(), path.lower())
-        return value_matches(self.kind, self.value, path)
-
-    def apply(self, path: str) -> str:
-        """Returns a path of the set after the rewrite."""
-        return self.rewrite + path[len(self.value) :] if self.rewrite else path
-
-
-def path_sets(path: HTTPPathMatch, rewrite: str = "") -> Iterator[PathSet]:
-    """Yields disjoint sets that make up the path of a `Candidate`.
-
-    The rewrite of a prefix follows the table of Gateway API's `ReplacePrefixMatch`.
-    """
-    if path.match != "prefix":
-        yield PathSet(path.match, path.value, rewrite)
-        return
-    stem = rewrite.rstrip("/")
-    if path.value:
-        yield PathSet("exact", path.value, rewrite and (stem or "/"))
-    yield PathSet("prefix", f"{path.value}/", rewrite and f"{stem}/")
 
 
 def route_match(paths: PathSet, wanted: HTTPMatch) -> RouteMatch:
@@ -106,8 +67,8 @@ def _header_matches(header: HeaderMatcher, value: str | None) -> bool:
         return (value is not None) != header.invert_match
     if value is None:
         return False  # as in Envoy, also for an inverted condition
-    if "%" in value.replace("%%", ""):
-        raise ValueError(f"its service-router compares {header.name}, so set it without variables")
+    if has_variable(value):
+        raise ValueError(VARIABLE_HEADER)
     text = header.string_match
     wanted = text.exact or text.prefix or text.suffix or text.safe_regex.regex
     is_match = value_matches(kind.removeprefix("safe_"), wanted, value.replace("%%", "%"))
@@ -124,7 +85,7 @@ def restrict_paths(route: Route, outer: PathSet) -> bool:
     seen = outer.rewrite or outer.value
     if outer.kind == "regex" and not outer.rewrite:
         if inner.kind == "regex":
-            raise ValueError("its service-router has a PathRegex, so match a prefix in the route")
+            raise ValueError(TWO_EXPRESSIONS)
         _require_both(route, outer, inner)
         _replace_start(route, inner)
         return True
@@ -132,46 +93,13 @@ def restrict_paths(route: Route, outer: PathSet) -> bool:
         _set_paths(route.match, outer)
         route.route.prefix_rewrite = inner.apply(seen) if inner.rewrite else outer.rewrite
         return True
-    if outer.kind != "prefix" or (original := _before_rewrite(inner, outer)) is None:
+    if outer.kind != "prefix" or (original := before_rewrite(inner, outer)) is None:
         return False
+    if original.kind == "regex":
+        check_for_envoy(original.value)
     _require_both(route, original, outer)
     _replace_start(route, original if inner.rewrite else outer)
     return True
-
-
-def _before_rewrite(inner: PathSet, outer: PathSet) -> PathSet | None:
-    """Returns the paths that the rewrite of the prefix `outer` turns into `inner`, if there are any."""
-    seen = outer.rewrite or outer.value
-    if inner.kind != "regex":
-        if not PathSet("prefix", seen, ignores_case=inner.ignores_case).contains(inner.value):
-            return None
-        value = outer.value + inner.value[len(seen) :]
-        return PathSet(inner.kind, value, inner.rewrite, inner.ignores_case)
-    if seen == outer.value:
-        return inner
-    flag, literal, rest = _LITERAL_START.findall(inner.value)[0]
-    literal = re.sub(r"\\(.)", r"\1", literal)
-    stem = seen.removesuffix("/")
-    operators = _QUOTED.sub("", rest)
-    is_anchored = "^" in operators or "\\" in operators
-    if not is_anchored and not (stem and _has_outer_alternative(operators)):
-        if PathSet("prefix", stem, ignores_case=bool(flag)).contains(literal):
-            start = re.escape(outer.value.removesuffix("/"))
-            expression = f"{start}(?:{flag}{re.escape(literal[len(stem) :])}{rest})"
-            check_for_envoy(expression)
-            return PathSet("regex", expression)
-        if not (rest and PathSet("prefix", literal, ignores_case=bool(flag)).contains(stem)):
-            return None
-    raise ValueError(f"the route rewrites paths, so begin its router's PathRegex with {seen}")
-
-
-def _has_outer_alternative(operators: str) -> bool:
-    depth = 0
-    for character in operators:
-        depth += (character == "(") - (character == ")")
-        if character == "|" and not depth:
-            return True
-    return False
 
 
 def _paths_of(route: Route) -> PathSet:

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
+from itertools import combinations, islice
 from urllib.parse import quote
 
 from envoy.config.core.v3.base_pb2 import RuntimeFractionalPercent
 from envoy.config.core.v3.config_source_pb2 import ExtensionConfigSource
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.route.v3.route_components_pb2 import RateLimit, Route
+from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.common.ratelimit.v3.ratelimit_pb2 import RateLimitDescriptor
 from envoy.extensions.filters.http.cors.v3.cors_pb2 import Cors, CorsPolicy
 from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2 as jwt_pb2
@@ -42,17 +45,22 @@ from proconsul.domain.mesh.config_entries.route_policy import (
 )
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import ListenerBinding
+from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import candidates_of
+from proconsul.domain.mesh.edge.protection import ProtectedServices
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.envoy import jwt
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
-from proconsul.mesh.envoy.edge.matches import path_sets, route_match
+from proconsul.mesh.envoy.edge.matches import route_match
 from proconsul.mesh.envoy.http import RBAC_FILTER
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
 
 CORS_FILTER = "envoy.filters.http.cors"
 RATE_LIMIT_FILTER = "envoy.filters.http.local_ratelimit"
+PORT_LIMIT_FILTER = "proconsul.port_ratelimit"
+KEY_TRIALS_MAX = 64
+"""So many sets of providers are tried without their local keys, before all of them are."""
 CLIENTS_MAX = 10_000
 """For each route, Envoy keeps the buckets of this many recent client addresses."""
 
@@ -64,6 +72,9 @@ class RouteInputs:
     chains: Mapping[str, CompiledDiscoveryChain]
     policies: Mapping[str, RoutePolicyConfigEntry] = field(default_factory=dict)
     providers: Mapping[str, JWTProviderConfigEntry] = field(default_factory=dict)
+    protected: ProtectedServices = field(default_factory=dict)
+    recent_choices: frozenset[frozenset[str]] = frozenset()
+    """Lists of providers that the routes in Envoy may still name."""
 
 
 def policy_filters() -> list[HttpFilter]:
@@ -75,6 +86,7 @@ def policy_filters() -> list[HttpFilter]:
     return [
         HttpFilter(name=CORS_FILTER, typed_config=pack(Cors())),
         _discovered_filter(RATE_LIMIT_FILTER, LocalRateLimit()),
+        HttpFilter(name=PORT_LIMIT_FILTER, typed_config=pack(LocalRateLimit(stat_prefix="edge"))),
         _discovered_filter(jwt.JWT_FILTER, jwt_pb2.JwtAuthentication()),
         HttpFilter(name=RBAC_FILTER, typed_config=pack(RBAC())),
     ]
@@ -94,9 +106,8 @@ def add_policies(
 ) -> None:
     """Adds the settings of `policy_filters` for a whole gateway, and the clusters of remote keys."""
     # Unattached policies are included, so that a limit is in place before its route arrives.
-    limits = {name: each.rate_limit for name, each in inputs.policies.items() if each.rate_limit}
-    assembly.add("the rate limits", _rate_limits, limits)
-    choices = {
+    assembly.add("the rate limits", _rate_limits, _limits_of(inputs))
+    choices = inputs.recent_choices | {
         frozenset(provider_names(required))
         for binding in listeners
         for attachment in binding.attachments
@@ -112,8 +123,29 @@ def add_policies(
     assembly.add("the JWT requirements", _authentication, choices, providers)
 
 
+def limit_port(routes: RouteConfiguration, inputs: RouteInputs) -> None:
+    """Adds buckets that all connections of a port share. Any change of the routes refills them."""
+    if limits := _limits_of(inputs):
+        settings = _buckets(limits)
+        # Envoy demands a bucket for all other requests here.
+        settings.token_bucket.max_tokens = settings.token_bucket.tokens_per_fill.value = 1 << 30
+        settings.token_bucket.fill_interval.seconds = 1
+        routes.typed_per_filter_config[PORT_LIMIT_FILTER].CopyFrom(pack(settings))
+
+
+def _limits_of(inputs: RouteInputs) -> dict[str, RouteRateLimit]:
+    return {name: each.rate_limit for name, each in inputs.policies.items() if each.rate_limit}
+
+
 def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
-    """Yields the buckets. In the routes, each match would have its own, and any change would refill it."""
+    """Yields buckets that survive changes of routes, which the owner of any backend can cause.
+
+    Each filter chain has its own, and a client chooses the chain by SNI. So `limit_port` is needed, too.
+    """
+    yield _filter_resource(RATE_LIMIT_FILTER, _buckets(limits))
+
+
+def _buckets(limits: Mapping[str, RouteRateLimit]) -> LocalRateLimit:
     always = RuntimeFractionalPercent(default_value={"numerator": 100})
     settings = LocalRateLimit(
         stat_prefix="edge",
@@ -133,7 +165,7 @@ def _rate_limits(limits: Mapping[str, RouteRateLimit]) -> Part:
                 bucket = TokenBucket(max_tokens=requests, fill_interval=duration(limit.interval_s))
                 bucket.tokens_per_fill.value = requests
                 settings.descriptors.add(entries=entries, token_bucket=bucket)
-    yield _filter_resource(RATE_LIMIT_FILTER, settings)
+    return settings
 
 
 def _authentication(
@@ -147,11 +179,23 @@ def _authentication(
             choice = settings.requirement_map[_requirement_name(names)]
             attempt = choice if len(usable) == 1 else choice.requires_any.requirements.add()
             attempt.provider_name = name
-    resource = _filter_resource(jwt.JWT_FILTER, settings)
-    # If Envoy cannot load some keys and has no earlier settings, it fails the requests of all routes.
-    jwt.drop_local_keys(settings)
-    fallback = _filter_resource(jwt.JWT_FILTER, settings)
-    yield resource if fallback == resource else replace(resource, fallback=fallback)
+    # Only Envoy knows which keys it can load, and it rejects all settings for one provider's.
+    local = tuple(name for name in providers if providers[name].HasField("local_jwks"))
+    subsets = (names for size in range(len(local)) for names in combinations(local, size))
+    resource = _without_keys(settings, local)
+    for dropped in reversed(list(islice(subsets, KEY_TRIALS_MAX))):
+        resource = replace(_without_keys(settings, dropped), fallback=resource)
+    yield resource
+
+
+def _without_keys(complete: jwt_pb2.JwtAuthentication, providers: Sequence[str]) -> XdsResource:
+    settings = deepcopy(complete)
+    jwt.drop_local_keys(settings.providers[name] for name in providers)
+    problems = tuple(
+        f"the jwt-provider {name} accepts no token: correct the local keys that Envoy cannot load"
+        for name in providers
+    )
+    return replace(_filter_resource(jwt.JWT_FILTER, settings), problems=problems)
 
 
 def _requirement_name(providers: Iterable[str]) -> str:
@@ -163,6 +207,15 @@ def _escape(name: str) -> str:
     return quote(name, safe="", errors="replace").replace("%", "=")
 
 
+def payload_headers(providers: Mapping[str, JWTProviderConfigEntry]) -> dict[str, str]:
+    """Returns the header for verified claims in lower case, by provider."""
+    return {
+        name: entry.forwarding.header_name.lower()
+        for name, entry in providers.items()
+        if entry.forwarding and not any(entry.problems())
+    }
+
+
 def token_settings(
     required: IntentionJWTRequirement | None,
     providers: Mapping[str, JWTProviderConfigEntry],
@@ -170,11 +223,7 @@ def token_settings(
     """Returns the part of a route that demands a token, and removes other providers' payload headers."""
     route = Route()
     names = provider_names(required)
-    headers = {
-        name: entry.forwarding.header_name.lower()
-        for name, entry in providers.items()
-        if entry.forwarding and not any(entry.problems())
-    }
+    headers = payload_headers(providers)
     unverified = set(headers.values()) - {headers.get(name) for name in names} - {"host"}
     route.request_headers_to_remove.extend(sorted(filter(HEADER_NAME.fullmatch, unverified)))
     if required:
@@ -223,7 +272,8 @@ def preflight_routes(match: HTTPMatch, cors: RouteCORS) -> Iterator[Route]:
         preflight = route_match(paths, HTTPMatch(method="OPTIONS", query=match.query))
         preflight.headers.add(name="origin", string_match=_origin_matcher(cors))
         preflight.headers.add(name="access-control-request-method", string_match=method)
-        yield Route(match=preflight, route={"cluster": "no~backend"})
+        # No cluster is named OPTIONS. With `ValidateClusters`, Envoy would reject an unknown name.
+        yield Route(match=preflight, route={"cluster_header": ":method"})
 
 
 def _origin_matcher(cors: RouteCORS) -> StringMatcher:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from itertools import chain
+from typing import NamedTuple
 
 from envoy.config.route.v3.route_components_pb2 import Route, VirtualHost
 from msgspec import structs
@@ -23,38 +24,59 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
 )
 from proconsul.domain.mesh.config_entries.http_route import HTTPService
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
+from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of, route_table
+from proconsul.domain.mesh.edge.protection import forbidden_nodes, reached_services, with_lookalikes
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes, divide, limit_to_share
-from proconsul.mesh.envoy.edge.matches import path_sets, route_match
+from proconsul.mesh.envoy.edge.matches import route_match
 from proconsul.mesh.envoy.edge.policies import (
     RouteInputs,
     apply_policy,
+    payload_headers,
     preflight_routes,
     token_settings,
 )
-from proconsul.mesh.envoy.names import UNREACHED_HEADER
+from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceTooLargeError,
     encode,
-    within_limit,
 )
 
 __all__ = ["RouteInputs", "virtual_hosts"]
+
+
+class _Use(NamedTuple):
+    """A backend in one route. This is the unit that is left out if routes are too large."""
+
+    listener: str
+    route: str
+    backend: str
+
+
+class _Share(NamedTuple):
+    """The part of a match's requests that goes to one backend. Preflights have neither."""
+
+    backend: str
+    requests: range
+    routes: bytes
+    """An encoded virtual host that has only routes."""
 
 
 @dataclass(slots=True)
 class _Translation:
     """Envoy's routes for one `http-route` on one listener."""
 
-    routes: dict[tuple[int, int], bytes] = field(default_factory=dict)
-    """By the indexes of the rule and the match: an encoded virtual host that has only routes."""
+    routes: dict[tuple[int, int], list[_Share]] = field(default_factory=dict)
+    """By the indexes of the rule and the match."""
     failed_backends: dict[str, str] = field(default_factory=dict)
     """The reason for each service."""
+    sizes: Counter[str] = field(default_factory=Counter)
+    """The bytes for each service."""
 
-    def of(self, candidate: Candidate) -> bytes:
+    def of(self, candidate: Candidate) -> list[_Share]:
         """Returns the routes of one match."""
         return self.routes[candidate.rule_index, candidate.match_index]
 
@@ -63,14 +85,14 @@ def virtual_hosts(
     assembly: Assembly, name: str, listeners: Sequence[ListenerBinding], inputs: RouteInputs
 ) -> list[VirtualHost]:
     """Returns the hosts of the route configuration `name`. Each has one domain, without a port."""
-    table = route_table(listeners)
+    table = with_lookalikes(route_table(listeners))
     translations = {
         (binding.listener.name, attachment.route.entry.name): translation
         for binding in listeners
         for attachment in binding.attachments
         if (translation := _add_route(assembly, name, binding.listener, attachment.route, inputs))
     }
-    _drop_largest(assembly, table, translations)
+    dropped = _drop_largest(assembly, table, translations)
     hosts = []
     for domain, candidates in table.items():
         if not (domain and domain.isprintable()):
@@ -78,12 +100,24 @@ def virtual_hosts(
         host = VirtualHost(name=domain, domains=[domain])
         host.response_headers_to_remove.append(UNREACHED_HEADER)
         for candidate in candidates:
-            if translation := translations.get(_key(candidate)):
-                host.MergeFromString(translation.of(candidate))
-            else:
-                host.routes.extend(_failure_routes(candidate, ALL_REQUESTS))
+            _add_candidate(host, candidate, translations.get(_key(candidate)), dropped)
         hosts.append(host)
     return hosts
+
+
+def _add_candidate(
+    host: VirtualHost, candidate: Candidate, translation: _Translation | None, dropped: set[_Use]
+) -> None:
+    if candidate.is_lookalike:
+        host.routes.extend(_failure_routes(candidate, ALL_REQUESTS, HTTPStatus.NOT_FOUND))
+    elif translation is None:
+        host.routes.extend(_failure_routes(candidate, ALL_REQUESTS))
+    else:
+        for share in translation.of(candidate):
+            if _Use(*_key(candidate), share.backend) not in dropped:
+                host.MergeFromString(share.routes)
+            elif share.requests:
+                host.routes.extend(_failure_routes(candidate, share.requests))
 
 
 def _key(candidate: Candidate) -> tuple[str, str]:
@@ -99,14 +133,13 @@ def _add_route(
 ) -> _Translation | None:
     name = route.entry.name
     label = f"the http-route {name} (listener {listener.name})"
+    chains = {key: inputs.chains[key] for key in route.valid_backends if key in inputs.chains}
+    targets = (target for each in chains.values() for target in (each.targets or {}).values())
     own = RouteInputs(
-        {
-            service: inputs.chains[service]
-            for service in route.valid_backends
-            if service in inputs.chains
-        },
-        {name: inputs.policies[name]} if name in inputs.policies else {},
-        inputs.providers,
+        chains=chains,
+        policies={name: inputs.policies[name]} if name in inputs.policies else {},
+        providers=inputs.providers,
+        protected=reached_services(targets, inputs.protected),
     )
     # Otherwise a new certificate would have all routes of its listener translated again.
     listener = structs.replace(listener, tls=APIGatewayTLSConfiguration())
@@ -118,19 +151,32 @@ def _add_route(
 
 def _drop_largest(
     assembly: Assembly, table: RouteTable, translations: dict[tuple[str, str], _Translation]
-) -> None:
-    """Removes translations until the rest fit. A route counts once for each host that it serves."""
-    sizes = Counter[tuple[str, str]]()
+) -> set[_Use]:
+    """Returns what must go so that the rest fits. A route counts once for each host that it serves.
+
+    The backend that takes the most space in all routes goes first, so that it cannot displace others.
+    """
+    sizes = Counter[_Use]()
     for candidate in chain.from_iterable(table.values()):
-        if translation := translations.get(_key(candidate)):
-            sizes[_key(candidate)] += len(translation.of(candidate))
+        if not candidate.is_lookalike and (translation := translations.get(_key(candidate))):
+            for share in translation.of(candidate):
+                sizes[_Use(*_key(candidate), share.backend)] += len(share.routes)
+    totals = Counter[str]()
+    ranks = Counter[_Use]()
+    for use, size in reversed(sizes.most_common()):
+        totals[use.backend] += size
+        ranks[use] = totals[use.backend]
     excess = sizes.total() - RESOURCE_BYTES_MAX
-    for (listener, route), size in sizes.most_common():
+    dropped = set()
+    for use, _ in ranks.most_common():
         if excess <= 0:
             break
-        excess -= size
-        del translations[listener, route]
-        assembly.leave_out(f"the http-route {route} (listener {listener})", ResourceTooLargeError())
+        excess -= sizes[use]
+        dropped.add(use)
+        part = f"the backend {use.backend}" if use.backend else "CORS"
+        label = f"{part} of the http-route {use.route} (listener {use.listener})"
+        assembly.leave_out(label, ResourceTooLargeError())
+    return dropped
 
 
 def _translate(
@@ -140,54 +186,88 @@ def _translate(
         raise ValueError(route.problem)
     policy = inputs.policies.get(route.entry.name)
     translation = _Translation()
-    size = 0
     for candidate in candidates_of(listener, route):
-        host = VirtualHost()
-        if policy and policy.cors:
-            host.routes.extend(preflight_routes(candidate.match, policy.cors))
-        host.routes.extend(within_limit(_match_routes(candidate, inputs, translation)))
-        for message in host.routes:
-            message.name = route.entry.name
-            if policy:
-                apply_policy(message, policy)
-        translation.routes[candidate.rule_index, candidate.match_index] = encode(host)
-        size += host.ByteSize()
-        if size > RESOURCE_BYTES_MAX:
-            raise ResourceTooLargeError
+        shares = translation.routes[candidate.rule_index, candidate.match_index] = []
+        for backend, requests, messages in _match_routes(candidate, inputs, translation):
+            host = VirtualHost()
+            for message in messages:
+                message.name = route.entry.name
+                if policy:
+                    apply_policy(message, policy)
+                host.routes.append(message)
+                translation.sizes[backend] += message.ByteSize()
+            shares.append(_Share(backend, requests, encode(host)))
     return translation
 
 
 def _match_routes(
     candidate: Candidate, inputs: RouteInputs, translation: _Translation
-) -> Iterator[Route]:
-    """Yields the routes of each backend's share, and notes the failures in `translation`."""
+) -> Iterator[tuple[str, range, Iterator[Route]]]:
+    """Yields the backend, the requests and the routes of each share."""
+    policy = inputs.policies.get(candidate.route.entry.name)
+    if policy and policy.cors:
+        yield "", range(0), preflight_routes(candidate.match, policy.cors)
     backends = [backend for backend in candidate.rule.services or () if backend.weight > 0]
     if not backends:
-        yield from _failure_routes(candidate, ALL_REQUESTS)
+        yield "", ALL_REQUESTS, _failure_routes(candidate, ALL_REQUESTS)
     shares = divide(ALL_REQUESTS, [backend.weight for backend in backends])
     for backend, share in zip(backends, shares, strict=True):
-        try:
-            yield from _share_routes(candidate, backend, share, inputs)
-        except (ValueError, RegexpError) as error:
-            translation.failed_backends[backend.name] = str(error)
-            yield from _failure_routes(candidate, share)
+        yield backend.name, share, _share_routes(candidate, backend, share, inputs, translation)
 
 
 def _share_routes(
-    candidate: Candidate, backend: HTTPService, share: range, inputs: RouteInputs
+    candidate: Candidate,
+    backend: HTTPService,
+    share: range,
+    inputs: RouteInputs,
+    translation: _Translation,
 ) -> Iterator[Route]:
-    if backend.name not in inputs.chains:
+    """Yields routes for all requests of a share, and notes the failures in `translation`."""
+    failures = translation.failed_backends
+    try:
+        for route in _protected_routes(candidate, backend, share, inputs, failures):
+            if translation.sizes[backend.name] > RESOURCE_BYTES_MAX:
+                break  # `_drop_largest` reports it.
+            yield route
+        else:
+            return
+    except (ValueError, RegexpError) as error:
+        failures[backend.name] = str(error)
+    yield from _failure_routes(candidate, share)
+
+
+def _protected_routes(
+    candidate: Candidate,
+    backend: HTTPService,
+    share: range,
+    inputs: RouteInputs,
+    failures: dict[str, str],
+) -> Iterator[Route]:
+    if (compiled := inputs.chains.get(backend.name)) is None:
         raise ValueError("set its protocol to http, http2 or grpc")
     required = required_token(candidate.listener, candidate.rule)
     protection = token_settings(required, inputs.providers)
-    for route in backend_routes(candidate, backend, inputs.chains[backend.name], share):
+    forbidden = {
+        entry_cluster(compiled, node): reason
+        for node, reason in forbidden_nodes(candidate, compiled, inputs.protected).items()
+    }
+    reserved = set(payload_headers(inputs.providers).values())
+    for route in backend_routes(candidate, backend, compiled, share):
+        reason = forbidden.get(route.route.cluster)
+        if any(row.header.key.lower() in reserved for row in route.request_headers_to_add):
+            reason = "only a jwt-provider may set its Forwarding.HeaderName, so set another header"
+        if reason:
+            failures[backend.name] = reason
+            route.direct_response.status = HTTPStatus.INTERNAL_SERVER_ERROR
         route.MergeFrom(protection)
         yield route
 
 
-def _failure_routes(candidate: Candidate, share: range) -> Iterator[Route]:
+def _failure_routes(
+    candidate: Candidate, share: range, status: int = HTTPStatus.INTERNAL_SERVER_ERROR
+) -> Iterator[Route]:
     for paths in path_sets(candidate.match.path):
         route = Route(match=route_match(paths, candidate.match))
-        route.direct_response.status = HTTPStatus.INTERNAL_SERVER_ERROR
+        route.direct_response.status = status
         limit_to_share(route, share)
         yield route

@@ -1,0 +1,131 @@
+"""Closes the ways around a rule that demands a JWT (ADR 71).
+
+A client could spell the path so that a wider rule takes the request. The owner of another backend could
+lead that service's requests to the protected one, whose intentions allow the gateway.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import TypeAlias
+
+from msgspec import structs
+
+from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, DiscoveryTarget
+from proconsul.domain.mesh.edge.binding import ListenerBinding
+from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of
+from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.util.gocase import go_lower
+
+ProtectedServices: TypeAlias = Mapping[str, set[str]]
+"""By a backend's name in lower case: a description of each token that a rule demands for it."""
+_PATH_CHARS_MAX = 2048
+"""Envoy might reject the expression for a longer path, and with it all routes."""
+
+
+def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedServices:
+    """Returns the services that rules with a JWT name, with any weight."""
+    protected: dict[str, set[str]] = {}
+    for bound in listeners:
+        for attachment in bound.attachments:
+            for candidate in candidates_of(bound.listener, attachment.route):
+                if token := _token_of(candidate):
+                    for service in _services_of(candidate):
+                        protected.setdefault(service, set()).add(token)
+    return protected
+
+
+def reached_services(
+    targets: Iterable[DiscoveryTarget], protected: ProtectedServices
+) -> ProtectedServices:
+    """Returns those that may be behind the targets. Nobody verifies the identity of an external one."""
+    reached = {}
+    for target in targets:
+        if target.external:
+            return protected
+        if (name := go_lower(target.service)) in protected:
+            reached[name] = protected[name]
+    return reached
+
+
+def forbidden_nodes(
+    candidate: Candidate, chain: CompiledDiscoveryChain, protected: ProtectedServices
+) -> dict[str, str]:
+    """Returns the keys of the resolvers that a rule must not use, each with the reason.
+
+    A rule may reach a protected service if it names that service, or demands the same token.
+    """
+    named = _services_of(candidate)
+    tokens = {_token_of(candidate)}
+    forbidden = {}
+    for key, node in (chain.nodes or {}).items():
+        if resolver := node.resolver:
+            failover = resolver.failover.targets if resolver.failover else None
+            targets = [(chain.targets or {})[each] for each in (resolver.target, *(failover or ()))]
+            for name, needed in reached_services(targets, protected).items():
+                if name not in named and needed != tokens:
+                    forbidden[key] = (
+                        f"it can lead to {name} without the JWT for that service, so demand the same "
+                        f"token, or allow it by adding {name} to the rule with Weight 0"
+                    )
+    return forbidden
+
+
+def with_lookalikes(table: RouteTable) -> RouteTable:
+    """Returns the table with candidates that refuse `/ADMIN` and `/admin;x` if `/admin` needs a token.
+
+    Many applications take these for the same path. Such a candidate precedes the first wider rule that
+    leads to the same service without that token.
+    """
+    return {domain: list(_insert_lookalikes(rows)) for domain, rows in table.items()}
+
+
+def _insert_lookalikes(candidates: Iterable[Candidate]) -> Iterator[Candidate]:
+    waiting: dict[str, dict[str, list[Candidate]]] = {}  # by service and token
+    for candidate in candidates:
+        token = _token_of(candidate)
+        path = candidate.match.path
+        for service in sorted(_services_of(candidate)):
+            by_token = waiting.setdefault(service, {})
+            for needed, rows in by_token.items():
+                if needed != token:
+                    yield from (_lookalike(row) for row in rows if _is_wider(path, row))
+                    rows[:] = (row for row in rows if not _is_wider(path, row))
+            if token and path.match != "regex" and 1 < len(path.value) <= _PATH_CHARS_MAX:
+                by_token.setdefault(token, []).append(candidate)
+        yield candidate
+
+
+def _is_wider(path: HTTPPathMatch, protected: Candidate) -> bool:
+    return path.match == "regex" or (
+        path.match == "prefix"
+        and protected.match.path.value.lower().startswith(f"{path.value.lower()}/")
+    )
+
+
+def _lookalike(protected: Candidate) -> Candidate:
+    path = protected.match.path
+    segments = ("".join(map(_spellings, part)) for part in path.value.split("/")[1:])
+    expression = "(?i)" + "".join(f"/{segment}(;[^/]*)?" for segment in segments)
+    expression += "(/.*)?" if path.match == "prefix" else ""
+    match = structs.replace(protected.match, path=HTTPPathMatch("regex", expression))
+    return replace(protected, match=match, is_lookalike=True)
+
+
+def _spellings(character: str) -> str:
+    """Envoy decodes only the characters that never need an escape."""
+    if character.isalnum() or character in "-_":
+        return character
+    return f"({re.escape(character)}|%{ord(character):02x})"
+
+
+def _token_of(candidate: Candidate) -> str:
+    required = required_token(candidate.listener, candidate.rule)
+    return repr(required) if required else ""
+
+
+def _services_of(candidate: Candidate) -> set[str]:
+    return {go_lower(service.name) for service in candidate.rule.services or ()}

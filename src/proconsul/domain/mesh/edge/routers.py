@@ -1,0 +1,96 @@
+"""Finds the matches of an `http-route` that Envoy cannot combine with a backend's `service-router`.
+
+Statuses and diagnoses use this, because servers do not translate routes. No reason quotes a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import product
+from typing import NamedTuple, Self
+
+from proconsul.domain.mesh.config_entries.http_route import (
+    HTTPMatch,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+    HTTPService,
+)
+from proconsul.domain.mesh.config_entries.kinds import ServiceRouterConfigEntry
+from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, normalize_path, path_sets
+
+TWO_EXPRESSIONS = "its service-router has a PathRegex, so match a prefix in the route"
+VARIABLE_HEADER = "its service-router compares a header, so set that without variables"
+EXPRESSION_CHARS_MAX = 2048
+"""Bounds the work that the owner of a router can cause the leader. Proxies report any further conflict."""
+
+
+class RouterConditions(NamedTuple):
+    """The expressions for paths in a router, and the lower-case names of the headers that it compares."""
+
+    expressions: list[PathSet]
+    headers: set[str]
+
+    @classmethod
+    def of(cls, router: ServiceRouterConfigEntry) -> Self:
+        conditions = cls([], set())
+        chars = 0
+        for route in router.routes or ():
+            if route.match and (wanted := route.match.http):
+                conditions.headers.update(
+                    row.name.lower() for row in wanted.header or () if not row.present
+                )
+                chars += len(wanted.path_regex)
+                if wanted.path_regex and chars <= EXPRESSION_CHARS_MAX:
+                    flag = "(?i)" if wanted.case_insensitive else ""
+                    conditions.expressions.append(PathSet("regex", flag + wanted.path_regex))
+        return conditions
+
+
+class RouterConflict(NamedTuple):
+    """Requests of this match and backend get status 500, unless an earlier route of the router takes them."""
+
+    rule_index: int
+    match_index: int
+    backend: str
+    reason: str
+
+    def describe(self) -> str:
+        """Returns a predicate whose subject is the route."""
+        return f"responds with 500 for {self.backend} in rule {self.rule_index + 1}: {self.reason}"
+
+
+def find_conflicts(
+    route: HTTPRouteConfigEntry, routers: Mapping[str, RouterConditions]
+) -> Iterator[RouterConflict]:
+    """Yields the conflicts of a route. `routers` is keyed by the names of backends."""
+    for rule_index, rule in enumerate(route.rules or ()):
+        routed = [row for row in rule.services or () if row.weight and row.name in routers]
+        for backend, (index, match) in product(routed, enumerate(rule.matches or [HTTPMatch()])):
+            if reason := _conflict(rule, match, backend, routers[backend.name]):
+                yield RouterConflict(rule_index, index, backend.name, reason)
+
+
+def has_variable(value: str) -> bool:
+    """Returns True if Envoy computes this value of a header for each request."""
+    return "%" in value.replace("%%", "")
+
+
+def _conflict(
+    rule: HTTPRouteRule, match: HTTPMatch, backend: HTTPService, router: RouterConditions
+) -> str | None:
+    values: dict[str, str] = {}
+    for changes in (*(rule.filters.headers or ()), *(backend.filters.headers or ())):
+        for step in (dict.fromkeys(changes.remove or (), ""), changes.add, changes.set):
+            values |= {name.lower(): value for name, value in (step or {}).items()}
+    if any(name in router.headers and has_variable(value) for name, value in values.items()):
+        return VARIABLE_HEADER
+    rewrite = backend.filters.url_rewrite or rule.filters.url_rewrite
+    *_, outer = path_sets(normalize_path(match.path), rewrite.path if rewrite else "")
+    if not outer.rewrite:
+        return TWO_EXPRESSIONS if outer.kind == "regex" and router.expressions else None
+    try:
+        for inner in router.expressions if outer.kind == "prefix" else ():
+            before_rewrite(inner, outer)
+    except ValueError as error:
+        return str(error)
+    return None

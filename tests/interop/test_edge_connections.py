@@ -1,0 +1,66 @@
+"""The limits for the number and the age of a gateway's connections, made small, in a real Envoy."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+)
+
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.mesh.envoy import http
+from proconsul.mesh.envoy.edge import clients
+from proconsul.mesh.envoy.resources import XdsResource, edit_configs
+from proconsul.mesh.envoy_process import bootstrap
+from tests.interop import envoy_support
+from tests.interop.edge_router import edge_router
+from tests.support.edge_routes import route, rule
+
+pytestmark = [pytest.mark.peer, pytest.mark.extended]
+REQUEST = b"GET / HTTP/1.1\r\nHost: a\r\ndelay-body: %d\r\n\r\n"
+
+
+async def test_a_flood_of_connections_spares_open_ones_and_the_admin_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bootstrap, "CONNECTIONS_MAX", 8)
+    monkeypatch.setattr(
+        envoy_support, "Bootstrap", partial(bootstrap.Bootstrap, heap_bytes_max=1 << 30)
+    )
+    async with edge_router(tmp_path) as edge, asyncio.timeout(60):
+        await edge.configure(route("r", rule("/")))
+        with ExitStack() as stack:
+            flood = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(9)]
+            for _, writer in flood:
+                stack.callback(writer.close)
+            assert await flood[-1][0].read() == b""
+            await edge.configure(route("r", rule("/", "b")))  # This asks the admin port.
+            assert (await edge.call("/")).service == "b"
+
+
+@pytest.mark.parametrize("is_api_gateway", [True, False])
+async def test_only_an_api_gateway_ends_an_old_connection_and_announces_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_api_gateway: bool
+) -> None:
+    monkeypatch.setattr(clients, "CONNECTION_S_MAX", 3.0)
+    monkeypatch.setattr(http, "GOAWAY_S", 0.1)
+    async with edge_router(tmp_path) as edge:
+        listener = Listener.FromString(edge.fixed[0].body)
+        [chain] = listener.filter_chains
+        for manager in edit_configs(chain.filters if is_api_gateway else (), HttpConnectionManager):
+            clients.set_edge_defaults(manager)
+        chain.CopyFrom(next(clients.client_chains(chain, GatewayPolicyConfigEntry(), ())))
+        edge.fixed[0] = XdsResource.of(listener.name, listener)
+        await edge.configure(route("r", rule("/")))
+        reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+        with closing(writer):
+            writer.write(REQUEST % 4)
+            await reader.readuntil(b"}}")
+            writer.write(REQUEST % 0)
+            assert (b"connection: close" in await reader.readuntil(b"}}")) == is_api_gateway
