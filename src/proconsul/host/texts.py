@@ -402,7 +402,8 @@ LimitCORE=0
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 AmbientCapabilities=CAP_NET_BIND_SERVICE
 SystemCallFilter=mincore
-{_SANDBOX}"""
+# Each of the 50,000 connections of clients may need another one to a backend.
+{_SANDBOX.replace("LimitNOFILE=65536", "LimitNOFILE=262144")}"""
 
 
 def _sidecar_unit(program: str) -> str:

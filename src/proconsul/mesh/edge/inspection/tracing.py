@@ -25,10 +25,10 @@ from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyCon
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
-from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
-from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
+from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
+from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
 from proconsul.domain.mesh.edge.ports import (
     UNREDIRECTED_PATH,
     listeners_by_port,
