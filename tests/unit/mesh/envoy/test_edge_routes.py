@@ -136,7 +136,7 @@ def has_failure(*entries: Json) -> bool:
         {"Kind": "service-splitter", "Splits": [{"Service": "a", "Weight": 100}]},
         {"Kind": "service-resolver", "Redirect": {"Service": "a", "Datacenter": "dc2"}},
         {"Kind": "service-resolver", "Failover": {"*": {"Service": "a"}}},
-        {"Kind": "service-defaults", "ExternalSNI": "anything"},
+        {"Kind": "service-defaults", "Protocol": "http", "ExternalSNI": "anything"},
     ],
 )
 def test_a_backend_reaches_a_protected_service_only_if_its_rule_allows_it(diversion: Json) -> None:

@@ -179,3 +179,17 @@ async def test_a_gateway_may_read_its_policy_but_not_write_it() -> None:
     assert entry("gateway-policy", "edge").can_read(authorizer)
     assert not entry("gateway-policy", "edge").can_write(authorizer)
     assert not entry("gateway-policy", "other").can_read(authorizer)
+
+
+async def test_an_unverified_tcp_backend_is_closed_while_a_service_needs_a_token() -> None:
+    parents = [{"Name": "edge"}]
+    raw = {"Kind": "tcp-route", "Name": "raw", "Parents": parents, "Services": [{"Name": "db"}]}
+    protected = rule("db") | {"Filters": {"JWT": {"Providers": [{"Name": "p"}]}}}
+    ports = (
+        {"Name": name, "Protocol": name, "Port": port} for name, port in (("http", 80), ("tcp", 81))
+    )
+    async with edge(*ports) as cluster:
+        cluster.route("db", entry("service-defaults", "db", ExternalSNI="anything"))
+        for own, listeners in ((rule("db"), 2), (protected, 1)):
+            store_routes(cluster, raw, http_route("shop", own))
+            assert len((await cluster.resources()).of_type(LISTENER)) == listeners

@@ -248,23 +248,23 @@ def _shares(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[Ba
         )
         if service.name in candidate.route.invalid_backends:
             step = EdgeStep("backend", fault=protocol_fault(candidate.route.entry, [service.name]))
-        elif reason := _routing_problem(state, gateway, candidate, service.name):
-            fault = entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, reason)
+        elif fault := _routing_fault(state, gateway, candidate, service.name):
             step = EdgeStep("backend", fault=fault)
         yield BackendShare(service.name, step)
 
 
-def _routing_problem(
+def _routing_fault(
     state: BoundEdge, gateway: str, candidate: Candidate, backend: str
-) -> str | None:
+) -> EdgeFault | None:
     """Returns why some or all requests for a valid backend get status 500."""
     place = (candidate.rule_index, candidate.match_index, backend)
     for conflict in candidate.route.conflicts:
         if (conflict.rule_index, conflict.match_index, conflict.backend) == place:
-            return conflict.describe()
+            return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, conflict.describe())
     if protected := protected_services(state.listeners(gateway)):
         request = CompileRequest(backend, state.datacenter, "consul", state.datacenter)
         chain = compile_chain(request, ChainEntries.of(state.find))
         for reason in forbidden_nodes(candidate, chain, protected).values():
-            return f"responds with 500 to some or all requests for {backend}: {reason}"
+            predicate = f"responds with 500 to some or all requests for {backend}: {reason}"
+            return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, predicate)
     return None

@@ -80,7 +80,7 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     ports = listeners_by_port(binding)
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:
-            _add_listeners(assembly, snapshot, usable, certificates)
+            _add_listeners(assembly, snapshot, binding, usable, certificates)
     assembly.share_group(
         "the routes",
         gateway,
@@ -123,6 +123,7 @@ def _bind(
 def _add_listeners(
     assembly: Assembly,
     snapshot: APIGatewaySnapshot,
+    binding: GatewayBinding,
     listeners: Sequence[ListenerBinding],
     certificates: _Certificates,
 ) -> None:
@@ -140,6 +141,11 @@ def _add_listeners(
         assembly.add(name, http_listeners, port, snapshot.policy, snapshot.envoy_version)
     elif first.attachments:
         upstream = snapshot.upstreams[first.attachments[0].route.valid_backends[0]]
+        # Its protocol keeps any other chain from leading to a service that speaks HTTP.
+        is_external = any(target.external for target in (upstream.chain.targets or {}).values())
+        if is_external and protected_services(binding.listeners):
+            assembly.leave_out(name, "ExternalSNI could bypass a JWT, so use a terminating gateway")
+            return
         assembly.add(name, tcp_listeners, port, upstream.chain, upstream.leases)
 
 
