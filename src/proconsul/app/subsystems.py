@@ -36,10 +36,10 @@ from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.ranking import datacenter_ranking
 from proconsul.mesh.edge.acme.routine import acme_certificates
+from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.edge.statuses import gateway_statuses
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
-from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.endpoints import peering

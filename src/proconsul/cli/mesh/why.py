@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.reports import decode_report, two_ends
-from proconsul.config.goflags import Parsed, bool_flag, parse, string_flag, strings_flag
 from proconsul.client import Client
 from proconsul.client.model import Model
+from proconsul.config.goflags import Parsed, bool_flag, parse, string_flag, strings_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
@@ -31,12 +31,16 @@ _ROLES = {
 
 
 @command(
-    string_flag("datacenter", "Datacenter of the source. Default: the agent's own, and for a URL all."),
+    string_flag(
+        "datacenter", "Datacenter of the source. Default: the agent's own, and for a URL all."
+    ),
     string_flag("upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."),
     string_flag("peer", "The destination is a service of this cluster peer."),
     string_flag("source-peer", "The source is a service of this cluster peer."),
     string_flag("method", "For a URL: the method of the request. Default: GET."),
-    strings_flag("header", 'For a URL: a header of the request, as "Name: value". It may be repeated.'),
+    strings_flag(
+        "header", 'For a URL: a header of the request, as "Name: value". It may be repeated.'
+    ),
     string_flag("gateway", "For a URL: the only API gateway to consider."),
     string_flag("format", "Output format: pretty or json.", "pretty"),
     bool_flag("json", "Print the report as JSON, like -format json."),

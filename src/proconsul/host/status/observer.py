@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,11 +13,10 @@ import msgspec
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client, models
 from proconsul.client.model import Model
-from http import HTTPStatus
-from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.base import prepared
+from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.domain.mesh.source_names import with_datacenter
@@ -139,7 +139,9 @@ class _AgentObserver:
         if isinstance(registrations, Unobserved):  # Its row has the error.
             return None
         config = self._machine.config
-        if not (config.server or any(row.kind == API_GATEWAY for row in registrations.services.values())):
+        if not (
+            config.server or any(row.kind == API_GATEWAY for row in registrations.services.values())
+        ):
             return None
         status = None if isinstance(links, Unobserved) else links.probes
         is_primary = isinstance(status, FederationStatus) and any(

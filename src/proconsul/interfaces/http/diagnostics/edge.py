@@ -19,7 +19,9 @@ async def overview(api: HttpApi, req: ApiRequest) -> Response:
     token = api.token(req)
     facts = await facts_of(api, token, call)
     async with api.inventories.slot():
-        report = await report_edge(facts(call), token, api.agent.rpc, with_others=not req.first("dc"))
+        report = await report_edge(
+            facts(call), token, api.agent.rpc, with_others=not req.first("dc")
+        )
     return api.json(req, report_as_rows(report))
 
 
