@@ -123,9 +123,9 @@ nav:
           - Services and checks: reference/services.md
           - Config entries: reference/config-entries.md
           - API gateway: reference/api-gateway.md
-          - Envoy extensions: reference/envoy-extensions.md
           - Routes of API gateways: reference/gateway-routes.md
           - Certificates by ACME: reference/acme.md
+          - Envoy extensions: reference/envoy-extensions.md
           - ACL rules: reference/acl-rules.md
           - Metrics: reference/metrics.md
           - Causes: reference/causes.md
