@@ -16,16 +16,23 @@ def describe_certificate(pem: str) -> PublicCertificate:
     The common name is no host, because browsers ignore it.
     """
     certificate = load_certificate(pem)
-    hosts = [
-        str(name.value).lower()
-        for extension in certificate.extensions
-        if isinstance(extension.value, x509.SubjectAlternativeName)
-        for name in extension.value
-        if isinstance(name, x509.DNSName | x509.IPAddress)
-    ]
+    addresses = _alternative_names(certificate).get_values_for_type(x509.IPAddress)
     return PublicCertificate(
-        hosts=tuple(hosts),
+        hosts=(*dns_names(certificate), *map(str, addresses)),
         issuer=certificate.issuer.rfc4514_string()[:_ISSUER_CHARS_MAX],
         valid_from=int(certificate.not_valid_before_utc.timestamp()),
         valid_until=int(certificate.not_valid_after_utc.timestamp()),
     )
+
+
+def dns_names(certificate: x509.Certificate) -> list[str]:
+    """Returns the DNS names among the subject alternative names: sorted, unique, and in lower case."""
+    names = _alternative_names(certificate).get_values_for_type(x509.DNSName)
+    return sorted({name.lower() for name in names})
+
+
+def _alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+    try:
+        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return x509.SubjectAlternativeName([])

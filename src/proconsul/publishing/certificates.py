@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from cryptography import x509
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
@@ -19,7 +18,9 @@ from proconsul.domain.mesh.config_entries.acme_certificate import (
 )
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.status import ResourceReference
+from proconsul.domain.mesh.edge.hostnames import certificate_covers, hostname_covers
 from proconsul.pki.certificates import facts, key_pem_of, load_certificate, load_key
+from proconsul.pki.public_certificates import dns_names
 from proconsul.publishing import listeners
 from proconsul.publishing.changes import (
     MARK,
@@ -63,25 +64,16 @@ class SiteCertificate(NamedTuple):
 
     @classmethod
     def of_inline(cls, entry: InlineCertificateConfigEntry) -> SiteCertificate:
-        return cls(entry, _dns_names(entry.certificate), entry.meta == _mark(entry.certificate))
+        hostnames = dns_names(load_certificate(entry.certificate))
+        return cls(entry, hostnames, entry.meta == _mark(entry.certificate))
 
     @property
     def reference(self) -> ResourceReference:
         return ResourceReference(kinds.INLINE_CERTIFICATE, self.entry.name)
 
     def covers(self, host: str) -> bool:
-        """A wildcard stands for one label (RFC 9525, section 6.3)."""
-        return host in self.hostnames or f"*.{host.partition('.')[2]}" in self.hostnames
-
-
-def _dns_names(chain: str) -> list[str]:
-    try:
-        names = load_certificate(chain).extensions.get_extension_for_class(
-            x509.SubjectAlternativeName
-        )
-    except x509.ExtensionNotFound:
-        return []
-    return sorted({name.lower() for name in names.value.get_values_for_type(x509.DNSName)})
+        """Returns True if clients accept it for a host in lower case."""
+        return certificate_covers(self.hostnames, host)
 
 
 def _mark(chain: str) -> dict[str, str]:
@@ -103,7 +95,7 @@ def from_files(chain: str, key: str, hosts: Collection[str], now_s: float) -> Si
         raise CommandError(
             f"The certificate in -cert-file {fault}: get another, or correct the clock"
         )
-    names = _dns_names(chain)
+    names = dns_names(leaf)
     name = f"{min(names, default='').replace('*', '_')}~{short_digest(','.join(names))}"
     certificate = SiteCertificate.of_inline(
         InlineCertificateConfigEntry(
@@ -224,7 +216,7 @@ def plan_retirement(
 
 def _may_serve(certificate: SiteCertificate, pattern: str) -> bool:
     if pattern.startswith("*"):
-        return any(name.endswith(pattern[1:]) for name in certificate.hostnames)
+        return any(hostname_covers(pattern, name) for name in certificate.hostnames)
     return certificate.covers(pattern)
 
 

@@ -13,6 +13,7 @@ from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.held_certificates import UnixSeconds
+from proconsul.domain.mesh.edge.hostnames import certificate_covers
 from proconsul.domain.options import QueryOptions
 from proconsul.util.validity import Validity
 
@@ -52,8 +53,8 @@ class PublicCertificate(GoStruct, frozen=True):
         return Validity(self.valid_from, self.valid_until)
 
     def covers(self, host: str) -> bool:
-        """Matches a name in lower case. A wildcard stands for exactly one label (RFC 9525)."""
-        return host in self.hosts or f"*.{host.partition('.')[2]}" in self.hosts
+        """Returns True if clients accept it for a host in lower case."""
+        return certificate_covers(self.hosts, host)
 
 
 class ListenerSummary(GoStruct, frozen=True):

@@ -1,7 +1,7 @@
-"""Matches the hostnames of listeners and routes, as the Kubernetes Gateway API and Envoy do.
+"""Matches the hostnames of listeners, routes and certificates.
 
-A pattern is a name, "*.suffix" or "*". Patterns and hosts are in lower case. This is not how a client
-checks a certificate, in which a wildcard stands for only one label.
+A pattern is a name, "*.suffix" or "*". Patterns and hosts are in lower case. Listeners and routes
+follow the Kubernetes Gateway API.
 """
 
 from __future__ import annotations
@@ -40,3 +40,11 @@ def patterns_for(hostname: str) -> Iterator[str]:
 def most_specific(patterns: Container[str], hostname: str) -> str:
     """Returns the narrowest of the patterns that covers a hostname, or `ANY_HOST` if none does."""
     return next((pattern for pattern in patterns_for(hostname) if pattern in patterns), ANY_HOST)
+
+
+def certificate_covers(names: Container[str], host: str) -> bool:
+    """Returns True if clients accept a certificate with these names for a host.
+
+    Here a wildcard stands for exactly one label (RFC 9525, section 6.3).
+    """
+    return host in names or f"*.{host.partition('.')[2]}" in names

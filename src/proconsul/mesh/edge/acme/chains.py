@@ -22,6 +22,7 @@ from proconsul.pki.certificates import (
     public_key_of,
     readable_certificates,
 )
+from proconsul.pki.public_certificates import dns_names
 from proconsul.util.validity import Validity
 
 RENEWAL_SHARE = 2 / 3
@@ -47,15 +48,9 @@ class IssuedLeaf(NamedTuple):
 
 
 def read_leaf(chain_pem: str) -> IssuedLeaf:
-    """Raises `CertificateError` if the first certificate cannot be read."""
+    """Reads the first certificate of a chain. Raises `CertificateError`."""
     leaf = load_certificate(chain_pem)
-    names = {
-        name.lower()
-        for extension in leaf.extensions
-        if isinstance(extension.value, x509.SubjectAlternativeName)
-        for name in extension.value.get_values_for_type(x509.DNSName)
-    }
-    return IssuedLeaf(sorted(names), facts(leaf).validity)
+    return IssuedLeaf(dns_names(leaf), facts(leaf).validity)
 
 
 def checked_chain(

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from cryptography import x509
 from cryptography.x509.oid import NameOID
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
 from msgspec import Struct
@@ -24,6 +23,7 @@ from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.pki.certificates import load_certificate
+from proconsul.pki.public_certificates import dns_names
 
 CertificateEntry = InlineCertificateConfigEntry | FileSystemCertificateConfigEntry
 
@@ -86,16 +86,11 @@ def inspect_certificate(entry: CertificateEntry, files: CertificateFileState) ->
     if not pem:
         raise ValueError(f"{entry.certificate} has no certificate in PEM, so replace the file")
     leaf = load_certificate(pem)
-    alternative = [
-        name
-        for extension in leaf.extensions
-        if isinstance(extension.value, x509.SubjectAlternativeName)
-        for name in extension.value.get_values_for_type(x509.DNSName)
-    ]
+    alternative = dns_names(leaf)
     common = [str(row.value) for row in leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     return ShownCertificate(
         secret=secret,
-        names=tuple(sorted({name.lower() for name in alternative or common})),
+        names=tuple(alternative or sorted({name.lower() for name in common})),
         expires_at_s=leaf.not_valid_after_utc.timestamp(),
         has_only_common_name=not alternative,
     )
