@@ -12,7 +12,7 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayListener,
 )
 from proconsul.domain.mesh.config_entries.status import ResourceReference
-from proconsul.domain.mesh.edge.hostnames import hostname_covers
+from proconsul.domain.mesh.edge.hostnames import hostname_covers, listener_pattern
 from proconsul.publishing.changes import MARK, StoredEntries, foreign_entry, is_same
 from proconsul.util.defaults import EDGE_HTTP_PORT, EDGE_HTTPS_PORT
 
@@ -45,9 +45,7 @@ def check_listener(gateway: APIGatewayConfigEntry, hosts: Iterable[str]) -> None
     for listener in gateway.listeners or ():
         if listener.name != HTTPS:
             continue
-        has_hosts = not listener.hostname or all(
-            hostname_covers(listener.hostname, host) for host in hosts
-        )
+        has_hosts = all(hostname_covers(listener_pattern(listener), host) for host in hosts)
         if not (has_hosts and listener.protocol == "http" and listener.tls.certificates):
             raise foreign_entry(
                 gateway, f"its listener {HTTPS} must serve HTTP with TLS for this host"

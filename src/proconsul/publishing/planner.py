@@ -108,10 +108,8 @@ def _backend_of_edited(
     """An operator's route stays. The command may still renew its certificate."""
     if request.options.jwt_providers is None and routes.has_path(entry, request.path):
         for backend in _backends(entry, stored):
-            if backend.service == request.service and request.datacenter in (
-                None,
-                backend.datacenter,
-            ):
+            has_datacenter = request.datacenter in (None, backend.datacenter)
+            if backend.service == request.service and has_datacenter:
                 return backend
     raise foreign_entry(entry, "change it with `proconsul config write`, or delete it")
 

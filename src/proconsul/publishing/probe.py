@@ -62,10 +62,8 @@ def _evaluate(response: HTTPResponse, route: SiteRoute) -> Refusal | None:
     status = response.status
     if route.backend and response.getheader(REVISION_HEADER) != route.revision:
         return Refusal(f"does not have the route yet, and responds with {status}")
-    if route.jwt_providers and status not in (
-        HTTPStatus.UNAUTHORIZED,
-        HTTPStatus.TOO_MANY_REQUESTS,
-    ):
+    is_refused = status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.TOO_MANY_REQUESTS)
+    if route.jwt_providers and not is_refused:
         return Refusal(f"responds with {status} to a request without a JWT")
     if status < HTTPStatus.BAD_REQUEST:
         return None

@@ -23,7 +23,11 @@ CHAIN_BYTES_MAX = 1 << 20
 
 
 async def file_state(query: ProxyQuery, chain_path: str, key_path: str) -> CertificateFileState:
-    """Returns the state of the files. A certificate is replaced only by another, and when both files rest."""
+    """Returns the state of the files.
+
+    A change counts once both files have been stable for `FILES_POLL_S`. If the new file has no readable
+    certificate, the previous one stays.
+    """
     previous: CertificateFileState | None = query.value
     before = await compute(_version, chain_path, key_path)
     if previous is None:
@@ -32,9 +36,9 @@ async def file_state(query: ProxyQuery, chain_path: str, key_path: str) -> Certi
     if before == previous.version or before != await compute(_version, chain_path, key_path):
         return previous
     leaf_pem = await compute(_leaf_in, chain_path)
-    return (
-        previous if previous.leaf_pem and not leaf_pem else CertificateFileState(before, leaf_pem)
-    )
+    if previous.leaf_pem and not leaf_pem:
+        return previous
+    return CertificateFileState(before, leaf_pem)
 
 
 def _version(*paths: str) -> str:

@@ -68,8 +68,7 @@ def gateway_referents(gateway: APIGatewayConfigEntry, find: Find) -> Referents:
         for reference in listener.tls.certificates or ()
         if find(reference.kind, reference.name)
     }
-    providers = (name for listener in listeners for name in listener_providers(listener))
-    return Referents({}, certificates, _existing_providers(providers, find))
+    return Referents({}, certificates, _existing_providers(gateway.jwt_providers(), find))
 
 
 def _existing_providers(names: Iterable[str], find: Find) -> set[str]:

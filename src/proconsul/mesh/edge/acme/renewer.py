@@ -81,7 +81,9 @@ class Renewer:
             if entry and issuance != entry.issuance:
                 await self._record(lambda observed: observed)
             elif wait_s == 0:
-                await self._attempt(schedule.backoff_s(issuance.attempts, self._held()))
+                await self._attempt(
+                    schedule.backoff_s(issuance.attempts, self._stored_certificate())
+                )
             elif clock() >= suggestion_at:
                 suggestion_at = clock() + SUGGESTION_S
                 await self._follow_suggestion()
@@ -102,9 +104,11 @@ class Renewer:
                 discarded = OrderError(
                     f"the CA's certificate was discarded, because {error}. Write the entry again to retry"
                 )
-                await self._record_failure(discarded, schedule.duplicate_pause_s(self._held()))
+                await self._record_failure(
+                    discarded, schedule.duplicate_pause_s(self._stored_certificate())
+                )
                 return
-        if await self._commit(UPSERT_CAS, lambda _: self._over_held(issued)):
+        if await self._commit(UPSERT_CAS, lambda _: self._replacement(issued)):
             log.info("a certificate was issued: name=%r", self._name)
             self._context.metrics.incr("consul.acme.order.issued")
 
@@ -123,23 +127,23 @@ class Renewer:
 
     async def _follow_suggestion(self) -> None:
         entry = self._entry()
-        held = self._held()
-        if not (entry and held and self._observe(entry).renew_at):
+        stored = self._stored_certificate()
+        if not (entry and stored and self._observe(entry).renew_at):
             return
         try:
             async with self._slots:
-                time = await self._client.suggested_renewal(held.certificate)
+                time = await self._client.suggested_renewal(stored.certificate)
         except OrderError as error:
             log.info("the CA gave no renewal information: name=%r error=%r", self._name, str(error))
             return
         if time is not None and time < self._now() + SUGGESTION_S:
             await self._record(lambda state: schedule.advance(state, max(time, self._now())))
 
-    def _over_held(self, issued: InlineCertificateConfigEntry) -> ConfigEntry | None:
-        held = self._held()
-        if held and not is_issued(held):
+    def _replacement(self, issued: InlineCertificateConfigEntry) -> ConfigEntry | None:
+        stored = self._stored_certificate()
+        if stored and not is_issued(stored):
             return None
-        return replace(issued, modify_index=held.modify_index if held else 0)
+        return replace(issued, modify_index=stored.modify_index if stored else 0)
 
     async def _record(self, change: Callable[[AcmeIssuance], AcmeIssuance]) -> bool:
         return await self._commit(
@@ -167,12 +171,14 @@ class Renewer:
         is_same = entry and settings_of(entry) == self._settings
         return entry if is_same and context.config.identity.is_primary else None
 
-    def _held(self) -> InlineCertificateConfigEntry | None:
+    def _stored_certificate(self) -> InlineCertificateConfigEntry | None:
         entries = self._context.store.config_entries
         return entries.of_type(InlineCertificateConfigEntry, self._name).value
 
     def _observe(self, entry: AcmeCertificateConfigEntry) -> AcmeIssuance:
-        return schedule.observe(entry, self._held(), self._client.thumbprint, self._now())
+        return schedule.observe(
+            entry, self._stored_certificate(), self._client.thumbprint, self._now()
+        )
 
     def _now(self) -> float:
         return self._context.unix_ns() / 1e9

@@ -46,7 +46,7 @@ class OrderError(ProconsulError):
 
 def observe(
     entry: AcmeCertificateConfigEntry,
-    held: InlineCertificateConfigEntry | None,
+    stored: InlineCertificateConfigEntry | None,
     thumbprint: str,
     now: float,
 ) -> AcmeIssuance:
@@ -54,15 +54,15 @@ def observe(
 
     The result has no thumbprint if nothing may be ordered.
     """
-    if held and not is_issued(held):
+    if stored and not is_issued(stored):
         return AcmeIssuance(last_error=NAME_TAKEN)
     before = entry.issuance if entry.issuance and entry.issuance.thumbprint else AcmeIssuance()
     missing = replace(before, thumbprint=thumbprint, hostnames=None, not_after="", renew_at="")
-    if held is None:
+    if stored is None:
         return missing
-    leaf = read_leaf(held.certificate)
+    leaf = read_leaf(stored.certificate)
     found = replace(missing, hostnames=leaf.hostnames, not_after=_format(leaf.validity.ends_s))
-    if not leaf.covers(entry) or (held.meta or {}).get(ACCOUNT_KEY) != entry.account_id:
+    if not leaf.covers(entry) or (stored.meta or {}).get(ACCOUNT_KEY) != entry.account_id:
         return found
     # The CA may have advanced the renewal of this certificate.
     is_same = before.not_after == found.not_after
@@ -82,25 +82,25 @@ def due_in_s(issuance: AcmeIssuance, now: float) -> float:
     return max(0.0, backoff_s, parse_rfc3339(issuance.renew_at) - now)
 
 
-def backoff_s(attempts: int, held: InlineCertificateConfigEntry | None) -> float:
+def backoff_s(attempts: int, stored: InlineCertificateConfigEntry | None) -> float:
     """Returns the pause after an order that follows `attempts` failed ones: 30 s, 2 min, 8 min and so on.
 
     That makes five orders in the first hour. Let's Encrypt allows five failed validations of a name, and
     one more every 12 minutes, which leaves some for the operator's retries.
     """
-    longest_s = min(RETRY_S_MAX, _longest_pause_s(held))
+    longest_s = min(RETRY_S_MAX, _longest_pause_s(stored))
     return Backoff(RETRY_S_MIN, longest_s, failures=2 * attempts).delay_s()
 
 
-def duplicate_pause_s(held: InlineCertificateConfigEntry | None) -> float:
+def duplicate_pause_s(stored: InlineCertificateConfigEntry | None) -> float:
     """Returns the pause after a discarded certificate. The usual backoff would spend a week's limit."""
-    return min(DUPLICATE_S, _longest_pause_s(held))
+    return min(DUPLICATE_S, _longest_pause_s(stored))
 
 
-def _longest_pause_s(held: InlineCertificateConfigEntry | None) -> float:
-    if held is None:
+def _longest_pause_s(stored: InlineCertificateConfigEntry | None) -> float:
+    if stored is None:
         return math.inf
-    begins_s, ends_s = read_leaf(held.certificate).validity
+    begins_s, ends_s = read_leaf(stored.certificate).validity
     return (ends_s - begins_s) / RETRIES_PER_LIFETIME
 
 

@@ -108,12 +108,14 @@ def _order_faults(order: AcmeCertificateConfigEntry, now_s: float) -> Iterator[E
     if issuance.last_error:
         cause = causes.ACME_FAILS
         reason = f"could not be obtained: {issuance.last_error.rstrip('.')}"
-        reason += issuance.next_attempt and f". The next attempt is at {issuance.next_attempt}"
+        if issuance.next_attempt:
+            reason += f". The next attempt is at {issuance.next_attempt}"
     elif not issuance.renew_at:
         reason = "has not been issued for its hosts yet"
     elif now_s > parse_rfc3339(issuance.renew_at) + RENEWAL_GRACE_S:
         reason = f"was due for renewal at {issuance.renew_at}"
     else:
         return
-    reason += issuance.not_after and f". The present one ends at {issuance.not_after}"
+    if issuance.not_after:
+        reason += f". The present one ends at {issuance.not_after}"
     yield EdgeFault.of(cause, order.KIND, order.name, f"the certificate {order.name} {reason}")

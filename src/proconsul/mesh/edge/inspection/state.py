@@ -51,9 +51,8 @@ class BoundEdge:
         """By the gateway's name. It has each gateway with an entry or an instance."""
         for row in instances:
             gateway = self.get(APIGatewayConfigEntry, row.service.service)
-            self.instances.setdefault(gateway.name if gateway else row.service.service, []).append(
-                row
-            )
+            name = gateway.name if gateway else row.service.service
+            self.instances.setdefault(name, []).append(row)
         self.routes = [
             check_route(entry, route_referents(entry, self.find, datacenter))
             for entry in self._entries.values()

@@ -54,9 +54,8 @@ class SidecarRoles:
         name = resource.name
         if resource.type_url == LISTENER and name == self._public:
             return ResourceRole(INBOUND, protocols=self._protocols)
-        if services := self._outbound.get(name) or self._outbound.get(
-            _FAILOVER_PREFIX.sub("", name)
-        ):
+        unprefixed = _FAILOVER_PREFIX.sub("", name)
+        if services := self._outbound.get(name) or self._outbound.get(unprefixed):
             return ResourceRole(OUTBOUND, frozenset(services))
         if name == self._application or name.partition("~")[0] == LOCAL_APP:
             return ResourceRole(INBOUND)
