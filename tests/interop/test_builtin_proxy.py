@@ -121,6 +121,19 @@ def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFix
     )
 
 
+def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: Mesh) -> None:
+    machine = mesh.machine
+    config = {"GrpcService": {"Target": {"URI": "127.0.0.1:9191"}}}
+    authorizer = {"Name": "builtin/ext-authz", "Arguments": {"Config": config}}
+    entry = {"Kind": "service-defaults", "Name": "db"}
+    connection = machine.connected(mesh.web_to_db)
+    machine.agent.put("/v1/config", entry | {"EnvoyExtensions": [authorizer]})
+    until(lambda: not echoes(connection))
+    assert not echoes(machine.dial(mesh.web_to_db))
+    machine.agent.put("/v1/config", entry)
+    machine.connected(mesh.web_to_db)
+
+
 def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:
     machine = mesh.machine
     api_to_db = mesh.machine.port()

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
 from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
-from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.local_listeners import ALIASES, is_outbound_only
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
@@ -86,7 +85,7 @@ def from_registration(service: AgentService) -> ProxyConfig:
     )
     return ProxyConfig(
         service=proxy.destination_service_name,
-        public=None if inbound_guards(proxy.envoy_extensions) else public,
+        public=public,
         # An upstream without a port only carries central settings.
         upstreams=tuple(_listener(each) for each in proxy.upstreams if each.local_bind_port),
         proxy_id=service.id,
@@ -112,9 +111,7 @@ def _ignored(proxy: ConnectProxyConfig) -> frozenset[str]:
         names.add("transparent mode")
     if proxy.access_logs and proxy.access_logs.enabled:
         names.add("AccessLogs")
-    if inbound_guards(proxy.envoy_extensions):
-        names.add("all inbound calls, because an Envoy extension has to check them")
-    elif proxy.envoy_extensions:
+    if proxy.envoy_extensions:
         names.add("EnvoyExtensions")
     return frozenset(names)
 

@@ -2,7 +2,7 @@
 
 Consul's proxy asks its agent about every connection. This one follows the intentions, so it can cut
 connections that are no longer allowed, and keeps working while the agent restarts. It does not see requests,
-so an intention with permissions denies.
+so an intention with permissions denies, and so does an Envoy extension that has to check the calls.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from msgspec import convert
 
 from proconsul.client import calls, models
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
@@ -49,6 +50,10 @@ class InboundListener:
         self._allows_unmatched = False
         self._sources: dict[asyncio.Task[Any], str] = {}
         self._cutoffs = 0
+        self._is_guarded: dict[str, bool] = {}
+        self._has_intentions = False
+        self.defaults = {"proxy-defaults": "global", "service-defaults": service}
+        """The names of the config entries that `take_defaults` needs, by kind."""
         self.ready = asyncio.Event()
 
     async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
@@ -62,9 +67,20 @@ class InboundListener:
         if WILDCARD not in intentions.named:
             self._allows_unmatched = await self._default_allows()
         self._intentions = intentions
-        self.ready.set()
+        self._has_intentions = True
+        self._enforce()
+
+    async def take_defaults(self, kind: str, entry: dict[str, Any] | None) -> None:
+        """Denies all calls while this entry has a guard. A registration's copy may be absent or stale."""
+        extensions = map(models.EnvoyExtension.from_raw, (entry or {}).get("EnvoyExtensions") or ())
+        self._is_guarded[kind] = bool(inbound_guards(extensions))
+        self._enforce()
+
+    def _enforce(self) -> None:
+        if self._has_intentions and self._is_guarded.keys() == self.defaults.keys():
+            self.ready.set()
         for task, source in self._sources.items():
-            if not self._allows(source):
+            if any(self._is_guarded.values()) or not self._allows(source):
                 log.info("closing a connection that is no longer allowed: source=%s", source)
                 task.cancel()
 
@@ -94,6 +110,8 @@ class InboundListener:
             log.warning("connection from %s failed: %s", stream.peer.address[0], error)
 
     async def _forward(self, config: Public, caller: PushStream, source: str) -> None:
+        if any(self._is_guarded.values()):
+            raise StreamError("an Envoy extension has to check it: use `connect envoy` instead")
         if not self._allows(source):
             raise StreamError(f"it is denied; see `intention check {source} {self._service}`")
         task = asyncio.current_task()

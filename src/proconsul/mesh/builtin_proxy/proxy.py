@@ -61,6 +61,8 @@ class Proxy:
         if config.public is not None or config.proxy_id:  # A registration may gain the listener.
             matches = calls.intention.match(by="destination", name=[config.service])
             follow(matches, self._inbound.take_intentions)
+            for kind, name in self._inbound.defaults.items():
+                follow(calls.config.get(kind, name), partial(self._inbound.take_defaults, kind))
             await self._inbound.ready.wait()
         await certificates.ready.wait()
         if await self._load_anchors():

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace
 
-from proconsul.client.models import AgentService
+from proconsul.client.models import Intention
 from proconsul.domain.branch_config.entries import entry_for
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.mesh.builtin_proxy.config import from_registration
+from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.xds.retirement import next_listener
+from proconsul.net.stream import StreamError
 from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
 from tests.support.extension_entries import Extension, authz, defaults, lua, override
 from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
 
@@ -178,9 +181,15 @@ async def test_a_terminating_gateway_refuses_a_service_that_has_its_own_authoriz
 
 
 async def test_the_built_in_proxy_accepts_no_calls_that_need_an_authorizer() -> None:
-    for extension, listens in ((lua(), True), (authz(), False)):
-        service = AgentService.from_raw({"Proxy": {"EnvoyExtensions": [extension]}})
-        assert bool(from_registration(service).public) is listens
+    listener = InboundListener("db", Mock(), Mock(), Metrics())
+    allow_all = Intention.from_raw({"SourceNS": "default", "SourceName": "*", "Action": "allow"})
+    await listener.take_intentions({"db": [allow_all]})
+    await listener.take_defaults("service-defaults", {"EnvoyExtensions": [lua()]})
+    assert not listener.ready.is_set(), "the other entry may still have a guard"
+    await listener.take_defaults("proxy-defaults", {"EnvoyExtensions": [authz()]})
+    assert listener.ready.is_set()
+    with pytest.raises(StreamError, match="extension"):
+        await listener._forward(Mock(), Mock(), "web")
 
 
 async def test_a_registration_cannot_keep_an_extension_that_was_removed(pods: Pods) -> None:
