@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import socket
-import ssl
 from collections.abc import Collection
 from http import HTTPStatus
 from http.client import HTTPException, HTTPResponse
 
+from proconsul.net.trust import client_context
 from proconsul.publishing.routes import REVISION_HEADER, SiteRoute
 from proconsul.util.address import Address
 from proconsul.util.printable import printable
@@ -38,9 +38,7 @@ def probe(address: Address, route: SiteRoute, leaves: Collection[bytes]) -> Refu
 
     The edge must show one of `leaves`, in DER. So this machine need not trust their CA.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
+    context = client_context(verify=False)
     host = sample_host(route)
     request = f"GET {route.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: proconsul\r\n\r\n"
     with socket.create_connection(address, CONNECT_S) as plain:
