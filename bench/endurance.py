@@ -92,6 +92,28 @@ async def deploy(agents: Datacenter) -> None:
         await operator.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
 
 
+async def replace_node(agents: Datacenter) -> None:
+    """Registers a node, a mesh service, its defaults and a lock under a new name, and removes them."""
+    name = f"job-{uuid.uuid4()}"
+    proxy = {"Kind": "connect-proxy", "Port": 21000, "Proxy": {"DestinationServiceName": name}}
+    async with session(agents.client.host, beside.MASTER) as http:
+        await http.request("PUT", "/v1/config", {"Kind": "service-defaults", "Name": name})
+        for service in ({"Service": name}, {"Service": f"{name}-proxy", **proxy}):
+            node = {"Node": name, "Address": "127.0.0.1", "Service": service}
+            await http.request("PUT", "/v1/catalog/register", node)
+        created = await http.request("PUT", "/v1/session/create", {"TTL": "1m"})
+        lock = json.loads(created.body)["ID"]
+        await http.request("PUT", f"/v1/kv/{name}?acquire={lock}")
+        for path in ("kv", "catalog/node", "health/connect", "discovery-chain"):
+            await http.request("GET", f"/v1/{path}/{name}")
+        await http.request("GET", f"/v1/health/service/{name}?cached")
+        await http.request("GET", f"/v1/agent/connect/ca/leaf/{name}")
+        await http.request("PUT", f"/v1/session/destroy/{lock}")
+        await http.request("DELETE", f"/v1/kv/{name}")
+        await http.request("PUT", "/v1/catalog/deregister", {"Node": name})
+        await http.request("DELETE", f"/v1/config/service-defaults/{name}")
+
+
 async def crash(agents: Datacenter) -> None:
     """Starts another client agent, and kills it while it has views."""
     host = f"{agents.client.host}0"
@@ -127,6 +149,7 @@ ACTIONS: list[tuple[str, Action, float]] = [
     ("reads", read, 0.1),
     ("writes", write, 0.5),
     *[("deployments", deploy, 2.0)] * 2,
+    ("nodes", replace_node, 1.0),
     ("crashes", crash, 120.0),
     *(("watches", partial(watch, service), 1.0) for service in range(WATCHES)),
 ]
