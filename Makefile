@@ -4,6 +4,8 @@ PYTEST_JOBS ?= 2
 # Tests with whole agents wait more than they compute: more of them fit beside each other
 AGENT_JOBS ?= 3
 PYTEST := $(BIN)/python -m pytest $(addprefix --feature=,$(FEATURE))
+# `make release-check` selects tests and records their outcomes in this directory
+PYTEST += $(if $(RELEASE_RUN),-p scripts.release_check.plugin --release-run=$(RELEASE_RUN))
 PEERS_PYTEST := $(PYTEST) -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 NOT_QUICK := slow or extended or peer or netns
@@ -41,6 +43,7 @@ help:
 	@echo "make calls          what each event costs calls, or with CONSUL=path Consul's; calls-page writes the tables"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
+	@echo "make release-check  every proof of a release, in parts that can be resumed; ARGS=--list shows them"
 	@echo "make docs           the searchable documentation, into build/site"
 	@echo "make references     rewrites docs/reference from the code"
 	@echo "make proto          generates the classes of the .proto files, and the stubs of Envoy's messages"
@@ -80,8 +83,15 @@ test-rest: setup peers lint-console
 	@$(MAKE) -o peers e2e
 
 # Simulations do not depend on real time, so they take only the processor time that waiting agents leave
+.PHONY: test-slow-units test-slow-simulations
 test-slow:
+	@$(MAKE) test-slow-units
+	@$(MAKE) test-slow-simulations
+
+test-slow-units:
 	@$(MAKE) unit MARKS="$(SLOW)" PYTEST_JOBS=0 ARGS="$(addprefix --ignore=,$(SIMULATIONS)) $(ARGS)"
+
+test-slow-simulations:
 	@nice $(MAKE) unit MARKS="$(SLOW)" ARGS="--timeout=900 $(SIMULATIONS) $(ARGS)"
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
@@ -113,23 +123,45 @@ interop-kubernetes: setup peers
 	  $(PEERS_PYTEST) -p no:xdist --timeout=1800 -vv -raP tests/kubernetes $(ARGS)
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
+.PHONY: e2e-together e2e-alone
 e2e: setup peers
+	@$(MAKE) -o peers e2e-together
+	@$(MAKE) -o peers e2e-alone
+
+e2e-together: setup peers
 	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and $(SCOPE)" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+
+e2e-alone: setup peers
 	$(PEERS_PYTEST) -p no:xdist -m "alone and $(SCOPE)" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
 # the speed of the console and of failover, the times in which federations and quorums heal, and our profiles in Go's pprof
-soak: PEERS_ARGS = --soak
+SOAK_STEPS := soak-files soak-marked soak-timed soak-programs soak-gossip soak-explore
+.PHONY: $(SOAK_STEPS)
+soak soak-files: PEERS_ARGS = --soak
 soak: setup peers
+	$(MAKE) -j1 -o peers $(SOAK_STEPS)
+	$(MAKE) sim $(if $(filter federation recovery relays branches,$(or $(FEATURE),federation)),histories) fuzz
+
+soak-files: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
+
+soak-marked: setup peers
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist --timeout=300 -m soak tests/sim/federation tests/interop tests/e2e
+
+soak-timed: setup peers
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist -m "not soak" $(patsubst %,tests/e2e/test_%.py,restarts blackhole detours \
 	  replaced_gateways gateways_change quorum_faults federation_migration mixed_deployments)
+
+soak-programs: setup peers
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
+
+soak-gossip: setup peers
 	PROCONSUL_SIM_MEMBERS=500 $(PYTEST) -p no:xdist -q tests/sim/test_gossip_sim.py
+
+soak-explore: setup peers
 	$(MAKE) unit EXPLORE=$(SEED)
-	$(MAKE) sim $(if $(filter federation recovery relays branches,$(or $(FEATURE),federation)),histories) fuzz
 
 # Measuring slows the agents down, so tests of timing may fail. The report is written all the same
 SUITES ?= unit interop e2e
@@ -235,6 +267,22 @@ bench: setup peers
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
 
+.PHONY: bench-large bench-calls endurance fresh-debian release-check
+bench-large: setup peers
+	$(BIN)/python -m bench.large_datacenter $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
+
+bench-calls: setup peers
+	$(BIN)/python -m bench.call_cost $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
+
+endurance: setup
+	$(BIN)/python -m bench.endurance $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
+
+fresh-debian: peers
+	scripts/try-fresh-debian $(ARGS)
+
+release-check: setup
+	@set -f; $(BIN)/python -m scripts.release_check $(ARGS) $(PARTS)
+
 dist:
 	$(if $(DIST),,rm -rf dist)
 	$(or $(PYTHON),python3) packaging/build.py $(DIST)
@@ -244,7 +292,7 @@ lock:
 
 # 75: a registry cannot be reached. Tests whose peer is missing skip, and say so; in CI they fail
 peers:
-	@scripts/get-peers $(PEERS_ARGS) >/dev/null || test $$? = 75 -o -z "$$CI" || exit 1
+	@flock --close scripts/get-peers scripts/get-peers $(PEERS_ARGS) >/dev/null || test $$? = 75 -o -z "$$CI" || exit 1
 
 clean:
 	rm -rf .venv .peers build dist

@@ -90,13 +90,18 @@ def ours(name: str, tree: Path) -> Program:
     return Program(name, (sys.executable, "-m", "proconsul"), str(tree / "src"))
 
 
-def arguments(parser: argparse.ArgumentParser) -> None:
+def program_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds what `programs` takes."""
     default = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
     parser.add_argument("--consul", default=default)
     parser.add_argument("--current", help="the path of a later Consul, to compare with as well")
     parser.add_argument("--alone", action="store_true", help="leave Consul out")
     parser.add_argument("--base", type=Path, help="another work tree of ours, to compare with")
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the options for programs that are loaded in turns."""
+    program_arguments(parser)
     parser.add_argument("--seconds", type=int, default=2, help="of one turn")
     parser.add_argument("--rounds", type=int, default=5)
 
@@ -150,12 +155,12 @@ def request(
         connection.close()
 
 
-def until(what: str, done: Callable[[], bool]) -> None:
-    """Returns once it is. Raises SystemExit after a minute."""
-    deadline = time.monotonic() + START_S
+def until(what: str, done: Callable[[], bool], timeout_s: float = START_S) -> None:
+    """Returns once it is. Raises SystemExit after the timeout."""
+    deadline = time.monotonic() + timeout_s
     while not done():
         if time.monotonic() > deadline:
-            raise SystemExit(f"{what}: not within {START_S:g} s")
+            raise SystemExit(f"{what}: not within {timeout_s:g} s")
         time.sleep(0.1)
 
 

@@ -48,24 +48,28 @@ def secured(files: CertificateFiles) -> dict[str, object]:
 
 
 @contextmanager
-def datacenter(program: beside.Program, network: str) -> Iterator[Datacenter]:
+def datacenter(
+    program: beside.Program, network: str, *, mesh: bool = False
+) -> Iterator[Datacenter]:
     """Runs servers at `network`.1 to .3 and a client at .4, with keys and services. Raises SystemExit."""
     hosts = [f"{network}.{number}" for number in (1, 2, 3)]
-    joining = {"retry_join": hosts, "retry_interval": "1s"}
+    common = {"retry_join": hosts, "retry_interval": "1s"}
+    if mesh:
+        common["connect"] = {"enabled": True}
     with ExitStack() as stack:
         authority = TestAuthority(Path(stack.enter_context(tempfile.TemporaryDirectory())))
         role = {"server": True, "bootstrap_expect": 3, **secured(authority.server("s", "dc1"))}
         servers = Quorum(
-            tuple(stack.enter_context(beside.agent(program, h, role | joining)) for h in hosts)
+            tuple(stack.enter_context(beside.agent(program, h, role | common)) for h in hosts)
         )
         beside.until(f"{program.name} elects a leader", lambda: all(map(beside.leads, hosts)))
         _fill(servers.leader())
         tokens = {"agent": beside.MASTER, "default": APPLICATION}
         role = {**secured(authority.client("dc1")), "acl": beside.ACL["acl"] | {"tokens": tokens}}
         role["dns_config"] = {"use_cache": True}  # Consul answers by itself only with this
-        client = stack.enter_context(beside.agent(program, f"{network}.4", role | joining))
+        client = stack.enter_context(beside.agent(program, f"{network}.4", role | common))
         beside.until(f"the client of {program.name} joins", lambda: beside.leads(client.host))
-        yield Datacenter(servers, client, role | joining)
+        yield Datacenter(servers, client, role | common)
 
 
 def check(service: int, instance: int, output: str = "") -> dict[str, object]:

@@ -1,9 +1,11 @@
-"""Looks for leaks: an hour of mixed load, while services, tokens, connections and client agents come and go.
+"""Looks for leaks: mixed load, while services, nodes, keys and tokens with ever-new names come and go.
 
-    .venv/bin/python -m bench.endurance [--minutes 60]
+    make endurance [MINUTES=120]
 
 It prints the memory and the file descriptors of each agent, and fails if they still grow in the last third
 of the run, or if a request fails. The load has a fixed rate, so the machine need not be quiet.
+
+A run under an hour proves nothing: tombstones, unused certificates and views stay for up to 20 minutes.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from bench.http_session import session
 from proconsul.acl.remote_rows import TOKENS_MAX
 from proconsul.acl.resolver import POLICIES_MAX
 
+AGENTS = ("Server 1", "Server 2", "Server 3", "Client")
 PERIODS = 6
 SAMPLES = 20
 """A period's figure is the median of so many samples."""
@@ -175,7 +178,6 @@ async def run(agents: Datacenter, seconds: float, counts: Counter[str]) -> list[
                 print(f"{time.ctime()}: {name}: {error!r}", file=sys.stderr)
             await asyncio.sleep(due - time.monotonic())
 
-    await fill_token_caches(agents)
     periods = []
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(repeat(*action)) for action in ACTIONS]
@@ -198,19 +200,37 @@ async def _median_usage(agents: Datacenter, seconds: float) -> list[Usage]:
     return [(statistics.median(mib), statistics.median(files)) for mib, files in columns]
 
 
+def print_verdicts(periods: list[list[Usage]], minutes: float) -> bool:
+    """Prints each agent's growth in the last third of the run. Returns True if all have levelled off."""
+    hours = minutes / 60 * 2 / PERIODS
+    verdicts = []
+    for name, (mib, files), (last_mib, last_files) in zip(
+        AGENTS, periods[-3], periods[-1], strict=True
+    ):
+        is_level = last_mib <= mib * GROWTH_MAX and last_files <= files + FILES_SLACK
+        print(
+            f"{name} {'has levelled off' if is_level else 'still grows'}: {last_mib / mib - 1:+.1%},"
+            f" {(last_mib - mib) / hours:+.1f} MiB an hour, {last_files - files:+.0f} file descriptors"
+        )
+        verdicts.append(is_level)
+    return all(verdicts)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60)
+    parser.add_argument("--minutes", type=float, default=120)
     parser.add_argument("--network", default="127.59.1", help="the agents are at its .1 and so on")
+    parser.add_argument("--cold", action="store_true", help="do not fill the token caches first")
     options = parser.parse_args()
     counts = Counter(failures=0)
-    with datacenter(beside.ours("ours", beside.ROOT), options.network) as agents:
-        print("| Until minute | Server 1 | Server 2 | Server 3 | Client |\n|---|---|---|---|---|")
+    with datacenter(beside.ours("ours", beside.ROOT), options.network, mesh=True) as agents:
+        if not options.cold:
+            uvloop.run(fill_token_caches(agents))
+        print(f"| Until minute | {' | '.join(AGENTS)} |\n|---|---|---|---|---|")
         periods = uvloop.run(run(agents, options.minutes * 60, counts))
     print(", ".join(f"{count:,} {name}" for name, count in counts.most_common()))
-    for (mib, files), (last_mib, last_files) in zip(periods[-3], periods[-1], strict=True):
-        if last_mib > mib * GROWTH_MAX or last_files > files + FILES_SLACK:
-            raise SystemExit("endurance: an agent still grows")
+    if not print_verdicts(periods, options.minutes):
+        raise SystemExit("endurance: an agent still grows")
     if counts["failures"]:
         raise SystemExit("endurance: requests failed")
 

@@ -204,7 +204,7 @@ def main() -> None:
         "--callers", type=int, default=1, help="services that the proxies belong to"
     )
     parser.add_argument("--changes", type=int, default=100, help="of each kind")
-    parser.add_argument("--rounds", type=int, default=5, help="of `traffic`, 4 s each")
+    parser.add_argument("--rounds", type=int, default=5, help="of `traffic`, 6 s each")
     parser.add_argument("--services", type=int, default=10_000, help="per datacenter")
     options = parser.parse_args()
     for name in [options.only] if options.only else parts:

@@ -21,7 +21,7 @@ import grpc.aio
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 
-from bench.beside import PORT, ROOT, START_S, ours, request, until
+from bench.beside import PORT, ROOT, START_S, Program, ours, request, until
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET
 from proconsul.mesh.xds.server import SERVICE
 
@@ -31,9 +31,11 @@ GRPC_PORT = 8502
 WRITERS = 16
 
 
-def spawn(stack: ExitStack, command: Sequence[str]) -> subprocess.Popen[bytes]:
+def spawn(
+    stack: ExitStack, command: Sequence[str], program: Program = PROGRAM
+) -> subprocess.Popen[bytes]:
     """Starts a process, which is killed when the stack closes."""
-    environment = {**os.environ, "PYTHONPATH": PROGRAM.source}
+    environment = {**os.environ, "PYTHONPATH": program.source}
     process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL)
     stack.callback(process.wait)
     stack.callback(process.kill)
@@ -43,19 +45,22 @@ def spawn(stack: ExitStack, command: Sequence[str]) -> subprocess.Popen[bytes]:
 class Agent:
     """A running agent with a data directory."""
 
-    def __init__(self, stack: ExitStack, host: str, config: dict[str, object]) -> None:
+    def __init__(
+        self, stack: ExitStack, host: str, config: dict[str, object], program: Program = PROGRAM
+    ) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="n")))
         named = {"node_name": "n" + host.replace(".", "-"), **config}
         self.host = host
         self._stack = stack
-        self._command = PROGRAM.agent(directory, host, named)
-        self._process = spawn(stack, self._command)
+        self.program = program
+        self._command = program.agent(directory, host, named)
+        self._process = spawn(stack, self._command, program)
 
     def restart(self) -> None:
         """Kills the agent and starts it again with its data."""
         self._process.kill()
         self._process.wait()
-        self._process = spawn(self._stack, self._command)
+        self._process = spawn(self._stack, self._command, self.program)
 
     def cpu_s(self) -> float:
         """Returns the CPU time since the last start, including that of threads that have ended."""
@@ -96,7 +101,9 @@ class Agent:
 class Datacenter:
     """Servers and one client agent. The primary datacenter has the number 1."""
 
-    def __init__(self, stack: ExitStack, number: int, servers: int) -> None:
+    def __init__(
+        self, stack: ExitStack, number: int, servers: int, program: Program = PROGRAM
+    ) -> None:
         hosts = [f"{NETWORK}.{number}.{server}" for server in range(1, servers + 1)]
         common = {
             "datacenter": f"dc{number}", "primary_datacenter": "dc1", "connect": {"enabled": True},
@@ -106,18 +113,20 @@ class Datacenter:
             "server": True, "bootstrap_expect": servers,
             "retry_join_wan": [f"{NETWORK}.1.1"], "retry_interval_wan": "300ms",
         }  # fmt: skip
-        self.servers = [Agent(stack, host, common | role) for host in hosts]
+        self.servers = [Agent(stack, host, common | role, program) for host in hosts]
         ports = {"ports": {"dns": -1, "grpc": GRPC_PORT}}
-        self.client = Agent(stack, f"{NETWORK}.{number}.100", common | ports)
+        self.client = Agent(stack, f"{NETWORK}.{number}.100", common | ports, program)
 
     def is_ready(self) -> bool:
         """Returns True if the client agent gets certificates."""
         return request(self.client.host, "GET", "/v1/agent/connect/ca/leaf/probe")[0] == 200
 
 
-def federation(stack: ExitStack, *servers: int) -> list[Datacenter]:
+def federation(stack: ExitStack, *servers: int, program: Program = PROGRAM) -> list[Datacenter]:
     """Starts datacenters with these numbers of servers, and waits until they are ready."""
-    datacenters = [Datacenter(stack, number, count) for number, count in enumerate(servers, 1)]
+    datacenters = [
+        Datacenter(stack, number, count, program) for number, count in enumerate(servers, 1)
+    ]
     for datacenter in datacenters:
         until(f"{datacenter.client.host} gets a certificate", datacenter.is_ready)
     return datacenters

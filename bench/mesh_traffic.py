@@ -1,4 +1,4 @@
-"""Calls through two sidecars and two mesh gateways, for `bench.mesh`.
+"""Calls through two sidecars and two mesh gateways, for `bench.mesh` and `bench.call_cost`.
 
 Four Envoys get their configuration from agents. Four others have the shortest static configuration that
 does mutual TLS 1.3 and routes by server name. Both chains proxy TCP to the same application, in turns.
@@ -20,7 +20,6 @@ from bench.beside import PORT, until
 from bench.mesh_support import (
     GRPC_PORT,
     NETWORK,
-    PROGRAM,
     Agent,
     federation,
     gateway,
@@ -32,6 +31,7 @@ from tests.support.peers import envoy
 HOST = f"{NETWORK}.9.1"
 APPLICATION_PORT = 8080
 MESH_PORT = 9000
+LOCAL_PORT = 9001
 STATIC_PORT = 9100
 SERVER_NAME = "api.dc2"
 ENVOY_FLAGS = ("--concurrency", "1", "-l", "error")
@@ -52,7 +52,7 @@ def _static(stack: ExitStack, listener: Json, *clusters: Json) -> None:
     spawn(stack, [envoy(), *ENVOY_FLAGS, "--disable-hot-restart", "--config-yaml", config])
 
 
-def _start_application(stack: ExitStack) -> None:
+def start_application(stack: ExitStack) -> None:
     route = {"match": {"prefix": "/"}, "direct_response": {"status": 200}}
     manager = _typed(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
@@ -96,30 +96,33 @@ def _start_static(stack: ExitStack, caller: Agent, callee: Agent) -> None:
         _static(stack, listener, {"name": "next", "load_assignment": assignment, **outbound})
 
 
-def _start_mesh(stack: ExitStack, caller: Agent, callee: Agent) -> None:
-    upstream = {
-        "DestinationName": "api", "Datacenter": "dc2", "MeshGateway": {"Mode": "local"},
-        "LocalBindAddress": HOST, "LocalBindPort": MESH_PORT,
-    }  # fmt: skip
+def start_mesh(stack: ExitStack, caller: Agent, callee: Agent) -> None:
+    """Starts the proxies. MESH_PORT leads through the gateways, and LOCAL_PORT only through sidecars."""
+    local = {"DestinationName": "api", "LocalBindAddress": HOST, "LocalBindPort": LOCAL_PORT}
+    remote = local | {
+        "Datacenter": "dc2",
+        "MeshGateway": {"Mode": "local"},
+        "LocalBindPort": MESH_PORT,
+    }
+    api = sidecar("api", 21001, LocalServiceAddress=HOST, LocalServicePort=APPLICATION_PORT)
     proxies = (
-        (caller, sidecar("web", 21000, Upstreams=[upstream])),
+        (caller, sidecar("web", 21000, Upstreams=[local, remote])),
+        (caller, api),
         (caller, gateway(caller.host)),
         (callee, gateway(callee.host)),
-        (
-            callee,
-            sidecar("api", 21000, LocalServiceAddress=HOST, LocalServicePort=APPLICATION_PORT),
-        ),
+        (callee, api),
     )
     for admin_port, (agent, proxy) in enumerate(proxies, 19000):
         agent.register(proxy | {"Address": agent.host})
         spawn(stack, [
-            *PROGRAM.command, "connect", "envoy", f"-proxy-id={proxy.get('ID', proxy['Name'])}",
+            *agent.program.command, "connect", "envoy", f"-proxy-id={proxy.get('ID', proxy['Name'])}",
             f"-http-addr={agent.host}:{PORT}", f"-grpc-addr={agent.host}:{GRPC_PORT}",
-            f"-admin-bind={HOST}:{admin_port}", f"-envoy-binary={envoy()}", "--", *ENVOY_FLAGS,
+            f"-admin-bind={HOST}:{admin_port}", f"-envoy-binary={envoy()}",
+            "-ignore-envoy-compatibility", "--", *ENVOY_FLAGS,
         ])  # fmt: skip
 
 
-def _responds(port: int) -> bool:
+def responds(port: int) -> bool:
     with closing(http.client.HTTPConnection(HOST, port, timeout=2)) as connection:
         try:
             connection.request("GET", "/")
@@ -128,36 +131,46 @@ def _responds(port: int) -> bool:
             return False
 
 
-def _wrk(port: int, connections: int) -> str:
-    command = ["wrk", "-t1", f"-c{connections}", "-d1", "--latency", f"http://{HOST}:{port}/"]
+def _wrk(port: int, connections: int, *flags: str) -> str:
+    command = [
+        "wrk",
+        "-t1",
+        f"-c{connections}",
+        "-d1",
+        "--latency",
+        *flags,
+        f"http://{HOST}:{port}/",
+    ]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if "Non-2xx" in output or "Socket errors" in output:
         raise SystemExit(f"requests have failed: {output}")
     return output
 
 
-def _turn(port: int) -> dict[str, float]:
+def measure_port(port: int) -> dict[str, float]:
+    """Loads a port for three seconds. Returns figures by label, or raises SystemExit if a call fails."""
     rate = re.findall(r"Requests/sec:\s+([\d.]+)", _wrk(port, 32))[0]
     figures = {"requests a second, 32 connections": float(rate)}
     for percent, value, unit in re.findall(r" (50|99)%\s+([\d.]+)(\w+)", _wrk(port, 1)):
         factor = {"us": 1, "ms": 1e3, "s": 1e6}[unit]
         figures[f"p{percent} of one connection, microseconds"] = float(value) * factor
-    return figures
+    rate = re.findall(r"Requests/sec:\s+([\d.]+)", _wrk(port, 4, "-H", "Connection: close"))[0]
+    return figures | {"requests a second, each on a new connection": float(rate)}
 
 
 def traffic(stack: ExitStack, options: argparse.Namespace) -> None:
     """Prints the medians of both chains over the rounds, and the median of their ratios."""
     caller, callee = (datacenter.client for datacenter in federation(stack, 1, 1))
-    _start_application(stack)
-    _start_mesh(stack, caller, callee)
+    start_application(stack)
+    start_mesh(stack, caller, callee)
     _start_static(stack, caller, callee)
     for port in (MESH_PORT, STATIC_PORT):
-        until(f"a call through port {port} succeeds", partial(_responds, port))
-    rounds = [(_turn(MESH_PORT), _turn(STATIC_PORT)) for _ in range(options.rounds)]
-    print(f"{'two sidecars and two gateways':40}{'ours':>11}{'static':>11}{'ratio':>11}")
+        until(f"a call through port {port} succeeds", partial(responds, port))
+    rounds = [(measure_port(MESH_PORT), measure_port(STATIC_PORT)) for _ in range(options.rounds)]
+    print(f"{'two sidecars and two gateways':44}{'ours':>11}{'static':>11}{'ratio':>11}")
     for label in rounds[0][0]:
         rows = [
             (mesh[label], static[label], mesh[label] / static[label]) for mesh, static in rounds
         ]
         medians = map(statistics.median, zip(*rows, strict=True))
-        print(f"{label:40}" + "".join(f"{median:11.2f}" for median in medians))
+        print(f"{label:44}" + "".join(f"{median:11.2f}" for median in medians))

@@ -175,6 +175,9 @@ def main() -> None:
         "--warm-up", type=int, default=7, help="repetitions of each read before it is measured"
     )
     parser.add_argument("--network", default="127.58", help="the first half of all addresses")
+    parser.add_argument(
+        "--output", type=Path, help="write tables and plots here, and not into docs"
+    )
     options = parser.parse_args()
     if {"production", "servers"} & {*options.parts} and not shutil.which("wrk"):
         raise SystemExit("bench: wrk is missing; as root, run: apt-get install wrk")
@@ -190,7 +193,11 @@ def main() -> None:
     for part in options.parts:
         table, plots = measure(part, options)
         print(table, flush=True)
-        if is_full:
+        if options.output:
+            options.output.mkdir(parents=True, exist_ok=True)
+            for path, content in {Path(f"{part}.md"): table, **plots}.items():
+                (options.output / path.name).write_text(content)
+        elif is_full:
             rewrite(part, table)
             for path, svg in plots.items():
                 path.write_text(svg)

@@ -90,6 +90,17 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
         stolen.run("! proconsul kv get kept")
 
 
+def test_an_upgrade_from_the_build_before_sockets_fails_no_call(tmp_path: Path) -> None:
+    dc1 = {"s1": BOTH, "s2": "server", "s3": "server", "c1": "client"}
+    dc2 = {"t1": BOTH, "c2": "client"}
+    build = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
+    with setup_federation(tmp_path, dc1, dc2, build) as federation:
+        s1, s2, s3, c1, t1, c2 = federation.nodes
+        s1.until("proconsul operator raft list-peers", "( true .*){3}")
+        _upgrade(federation, [s3, s2, s1, t1, c2, c1])
+        federation.assert_whole()
+
+
 def test_an_upgrade_under_writes_loses_none_and_gives_each_datacenter_one_cluster_id(
     tmp_path: Path,
 ) -> None:

@@ -1,0 +1,62 @@
+"""Runs the parts of a release check that have no result on this commit. See "Release" in CONTRIBUTING.md.
+
+The exit status is 0 only if all selected parts have passed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from fnmatch import fnmatchcase
+
+from scripts.release_check.parts import ROOT, Part, all_parts
+from scripts.release_check.results import Verdict, verdict_of
+from scripts.release_check.runner import ReleaseCheck
+
+MODES = {
+    "missing": "accept the results of earlier commits too",
+    "failed": "in failed and unfinished parts, run the tests that have not passed",
+    "again": "run the parts in full, whatever their results",
+    "list": "only list the parts and write the page",
+}
+
+
+def _select(parts: list[Part], patterns: list[str]) -> list[Part]:
+    selected = {}
+    for pattern in patterns:
+        matches = [part for part in parts if fnmatchcase(f"{part.name}/", f"{pattern}/*")]
+        if not matches:
+            raise SystemExit(f"release-check: no part matches {pattern}; --list shows all parts")
+        selected |= {part.name: part for part in matches}
+    return list(selected.values())
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", default=["*"], help="names, groups or globs, in order")
+    parser.add_argument("--busy", action="store_true", help="let timed parts run beside others")
+    modes = parser.add_mutually_exclusive_group()
+    for mode, meaning in MODES.items():
+        modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help=meaning)
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    check = ReleaseCheck(ROOT, options.mode or "resume", options.busy)
+    parts = all_parts()
+    selected = _select(parts, options.parts)
+    try:
+        for part in selected:
+            if options.mode == "list":
+                print(f"{part.name:44}{'timed' * part.is_timed:7}{verdict_of(check.runs(part))}")
+            elif check.run(part):
+                check.write_page(parts)
+    except KeyboardInterrupt:
+        return 130
+    finally:
+        print(f"release-check: wrote {check.write_page(parts)}")
+    verdicts = {verdict_of(check.runs(part)) for part in selected}
+    return 0 if options.mode == "list" or verdicts <= {Verdict.PASSED, Verdict.SKIPS} else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

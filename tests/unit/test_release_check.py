@@ -1,0 +1,123 @@
+"""`make release-check` covers the long targets, and reports as passed only what has passed."""
+
+from __future__ import annotations
+
+import fcntl
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from scripts.release_check.parts import ROOT, Part, all_parts
+from scripts.release_check.results import Verdict, verdict_of
+from scripts.release_check.runner import ReleaseCheck
+from tests.unit.test_make_targets import pytest_calls
+
+MAKEFILE = f"""
+good:
+\ttrue
+edit:
+\ttouch new
+tests:
+\tPYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable} -B -m pytest -p no:cacheprovider \
+  -p scripts.release_check.plugin --release-run=$(RELEASE_RUN) test_a.py test_b.py
+"""
+TESTS = """
+import os, pytest
+def test_good(): pass
+def test_teardown(request): request.addfinalizer(lambda: os.stat("fix"))
+def test_skip(): pytest.skip("no peer")
+def test_interrupt():
+    if not os.path.exists("fix"): raise KeyboardInterrupt
+"""
+GOOD = Part("good", "good")
+
+
+def commit(root: Path, files: dict[str, str]) -> None:
+    for name, content in files.items():
+        (root / name).write_text(content)
+    script = "git init -q && git add . && git -c user.name=a -c user.email=a@b commit -qm change"
+    subprocess.run(["sh", "-c", script], cwd=root, check=True)
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    tests = {"test_a.py": TESTS, "test_b.py": "import pytest\ndef test_skip(): pytest.skip()"}
+    commit(tmp_path, {"Makefile": MAKEFILE, ".gitignore": "build", **tests})
+    return tmp_path
+
+
+def test_a_result_holds_only_for_its_commit_and_a_clean_tree(root: Path) -> None:
+    assert ReleaseCheck(root).run(GOOD)
+    assert not ReleaseCheck(root).run(GOOD)
+    commit(root, {"fix": ""})
+    assert not ReleaseCheck(root, "missing").run(GOOD)
+    check = ReleaseCheck(root)
+    assert check.run(GOOD)
+    check.run(editing := Part("edit", "edit"))
+    assert verdict_of(check.runs(editing)) == Verdict.INVALID
+    with pytest.raises(SystemExit, match="git status"):
+        check.run(GOOD)
+
+
+def test_a_part_without_its_input_is_not_run(root: Path) -> None:
+    check = ReleaseCheck(root)
+    check.run(part := Part("good", "good", inputs={"CONSUL": "NOT_GIVEN"}))
+    assert "were not run\n\n- `good`" in check.write_page([part]).read_text()
+
+
+def test_two_shells_do_not_run_the_same_part(root: Path) -> None:
+    second = ReleaseCheck(root, "again")
+    assert ReleaseCheck(root, "again").run(GOOD)
+    assert not second.run(GOOD)
+    with (second.directory / "good.lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert not ReleaseCheck(root, "again").run(GOOD)
+
+
+@pytest.mark.slow
+def test_a_rerun_leaves_out_passed_tests_and_the_page_keeps_the_failure(root: Path) -> None:
+    part = Part("a", "tests", ("test_a.py",))
+    ReleaseCheck(root).run(part)
+    commit(root, {"fix": ""})
+    check = ReleaseCheck(root, "failed")
+    check.run(part)
+    first, second = check.runs(part)
+    assert (first.verdict, second.verdict) == (Verdict.FAILED, Verdict.SKIPS)
+    assert [*second.tests("passed")] == ["test_a.py::test_teardown", "test_a.py::test_interrupt"]
+    page = check.write_page([part]).read_text()
+    assert f"test_teardown` failed on {first.commit}, and then passed on {second.commit}" in page
+    assert "test_skip` (no peer)" in page
+    assert "test_b" not in page
+
+
+@pytest.mark.slow
+def test_a_part_whose_tests_are_all_skipped_is_not_run(root: Path) -> None:
+    check = ReleaseCheck(root)
+    check.run(part := Part("b", "tests", ("test_b.py",)))
+    assert [run.verdict for run in check.runs(part)] == [Verdict.NOT_RUN]
+
+
+@pytest.mark.slow
+def test_the_parts_have_each_command_and_file_of_the_long_targets_once() -> None:
+    parts = all_parts()
+    assert len({part.name for part in parts}) == len(parts)
+    goals = {part.arguments.partition(" MARKS=")[0] for part in parts if not part.inputs}
+    calls = [
+        pytest_calls(f"{goal} SEED=1") for goal in goals if not goal.startswith("fresh-debian")
+    ]
+    assert max(map(len, calls)) == 1
+    assert sorted(call for own in calls for call in own) == sorted(
+        pytest_calls("test-all soak SEED=1")
+    )
+    by_mark = ("soak-marked", "e2e-alone")
+    files = Counter(path for part in parts if part.arguments not in by_mark for path in part.files)
+    for pattern in (
+        "e2e/**/test_*.py",
+        "interop/**/test_*.py",
+        "current/**/test_*.py",
+        "**/soak_*.py",
+    ):
+        assert {files[str(path.relative_to(ROOT))] for path in ROOT.glob(f"tests/{pattern}")} == {1}
