@@ -9,7 +9,7 @@ import logging
 
 from msgspec import json
 
-from proconsul.domain.enrolment.grants import GrantRequest, check_names
+from proconsul.domain.enrolment.grants import GrantRequest, check_grantable, check_names
 from proconsul.domain.errors import GrantRefusedError
 from proconsul.domain.federation.branch_names import NAMES_BYTES_MAX
 from proconsul.domain.federation.roles import Roles
@@ -22,6 +22,8 @@ def changed_roles(roles: Roles, request: GrantRequest, here: str) -> Roles:
     """Returns the roles after a request in the datacenter `here`. Raises `DomainError`."""
     branch = request.target
     check_names(request.services)
+    if not request.withdraw:
+        check_grantable(request.services)
     if roles.is_branch(here):
         raise GrantRefusedError(f"{here} is a branch: run this in a full member of the federation")
     if branch not in roles.branches:

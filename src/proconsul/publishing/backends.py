@@ -6,7 +6,7 @@ resolver redirects to one datacenter. The service's own routing is never changed
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
@@ -16,6 +16,7 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph
+from proconsul.domain.mesh.edge.binding import backends_of
 from proconsul.publishing.changes import (
     MARK,
     EntryChange,
@@ -29,7 +30,9 @@ from proconsul.publishing.changes import (
     put,
 )
 from proconsul.publishing.placement import Placement
+from proconsul.publishing.routes import SiteRoute, edge_routes
 from proconsul.util.command_errors import CommandError
+from proconsul.util.gocase import go_lower
 
 
 class SiteBackend(NamedTuple):
@@ -98,11 +101,17 @@ def _describe_absence(service: str, placement: Placement) -> str:
             f"Only branches list a service {service}: {listing(placement.claimants)}. A branch can list any"
             " name, so confirm the right one with -datacenter"
         )
-    silent = f", but {listing(placement.silent)} did not respond" if placement.silent else ""
-    return (
-        f"No datacenter has {service} in the mesh{silent}: run `proconsul services add {service}` on its"
-        " machine, or name its datacenter with -datacenter"
-    )
+    if placement.silent:
+        return (
+            f"No datacenter has {service} in the mesh, but {listing(placement.silent)} did not respond:"
+            f" name its datacenter with -datacenter, {advise_absent(service)}"
+        )
+    return f"No datacenter has {service} in the mesh: {advise_absent(service)}"
+
+
+def advise_absent(service: str) -> str:
+    """Returns the remedy for a service that has no instance in the mesh."""
+    return f"correct the name, or give it a sidecar with `proconsul services add {service}` on its machine"
 
 
 def plan_backends(
@@ -190,6 +199,24 @@ def _targets(names: Iterable[str], stored: StoredEntries) -> set[str]:
     return services
 
 
+def services_behind(
+    backend: SiteBackend, jwt_providers: Sequence[str], stored: StoredEntries
+) -> list[str]:
+    """Returns the services that a route names beside its backend (ADR 71).
+
+    A name also permits calls, and the backend's owner writes its chain. So this leaves out the targets
+    that another service's route has on other terms.
+    """
+    names = _targets([backend.service], stored) if jwt_providers else set()
+    for entry in edge_routes(stored):
+        route = SiteRoute.of(entry)
+        is_sibling = route and SiteBackend.named(route.backend, stored).service == backend.service
+        if not (is_sibling or (route and list(route.jwt_providers) == list(jwt_providers))):
+            taken = set(map(go_lower, backends_of(entry)))
+            names = {name for name in names if go_lower(name) not in taken}
+    return sorted({backend.service, *names} - {backend.name})
+
+
 def _plan_intention(service: str, stored: StoredEntries) -> Iterator[IntentionChange]:
     by_source = {
         row.source_name: row
@@ -232,5 +259,15 @@ def plan_backend_removal(
             for entry in reversed(generated)
             if (present := stored.find(entry.KIND, entry.name)) and is_same(present, entry)
         ]
-        if backend.name not in anywhere and len(unedited) == len(generated):
+        is_used = backend.name in anywhere or _is_in_a_chain(backend.name, stored)
+        if not is_used and len(unedited) == len(generated):
             yield from map(delete, unedited)
+
+
+def _is_in_a_chain(alias: str, stored: StoredEntries) -> bool:
+    entries = (
+        *stored.all(kinds.ServiceRouterConfigEntry),
+        *stored.all(kinds.ServiceSplitterConfigEntry),
+        *stored.all(kinds.ServiceResolverConfigEntry),
+    )
+    return any(entry.name != alias and alias in entry.related_services() for entry in entries)

@@ -87,6 +87,8 @@ def from_files(chain: str, key: str, hosts: Collection[str], now_s: float) -> Si
     """
     # One file may have both, and many tokens can read the chain.
     chain = "".join(f"{block}\n" for block in _CERTIFICATE.findall(chain))
+    if not chain:
+        raise CommandError("-cert-file has no certificate in PEM: check that it is not the key")
     leaf = load_certificate(chain)
     private = load_key(key)
     if private.public_key() != leaf.public_key():

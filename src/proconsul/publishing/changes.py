@@ -33,9 +33,13 @@ class StoredEntries:
     The methods raise `ApiError`.
     """
 
-    def __init__(self, primary: Client) -> None:
+    def __init__(self, primary: Client, planned: Sequence[PlannedWrite] = ()) -> None:
         self._primary = primary
         self._entries: dict[tuple[str, str], kinds.ConfigEntry | None] = {}
+        for write in planned:
+            if isinstance(write, EntryChange):
+                entry = write.entry.normalize()
+                self._entries[entry.KIND, go_lower(entry.name)] = None if write.deletes else entry
         self._listed: set[str] = set()
         self.intentions: Sequence[Intention] = primary.intention.list()
         self.chain = ChainEntries.of(self.find)
@@ -57,6 +61,10 @@ class StoredEntries:
                 self._entries.setdefault((type_.KIND, go_lower(entry.name)), entry)
             self._listed.add(type_.KIND)
         return [entry for entry in self._entries.values() if isinstance(entry, type_)]
+
+    def after(self, writes: Sequence[PlannedWrite]) -> StoredEntries:
+        """Returns the entries as a plan would leave them. The intentions are the present ones."""
+        return StoredEntries(self._primary, writes)
 
     def allows_strangers(self, service: str) -> bool:
         """Returns True if a caller that no intention names may connect to the service."""
@@ -80,9 +88,13 @@ def is_same(first: kinds.ConfigEntry, second: kinds.ConfigEntry) -> bool:
 
 
 def _compact(value: object) -> object:
-    """Returns JSON without its empty fields."""
+    """Returns JSON without its empty fields. An omitted `Weight` would mean 1."""
     if isinstance(value, dict):
-        return {key: kept for key, field in value.items() if (kept := _compact(field))}
+        return {
+            key: kept
+            for key, field in value.items()
+            if (kept := _compact(field)) or key == "Weight"
+        }
     return list(map(_compact, value)) if isinstance(value, list | tuple) else value
 
 

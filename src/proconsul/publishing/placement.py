@@ -70,7 +70,7 @@ def locate(client: Client, primary: Client, service: str, datacenter: str) -> Pl
         edges=edges,
         homes=homes,
         claimants={name for name, rows in claims.items() if rows},
-        silent=known - found.keys() - claims.keys() if not homes else set(),
+        silent=(known | trusted) - found.keys() - claims.keys() if not homes else set(),
         protocol=_own_protocol(reader, service, homes - members),
     )
 

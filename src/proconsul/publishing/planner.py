@@ -14,9 +14,11 @@ from proconsul.domain.mesh.edge.binding import backends_of, gateways_of
 from proconsul.publishing import certificates, listeners, routes
 from proconsul.publishing.backends import (
     SiteBackend,
+    advise_absent,
     choose_backend,
     plan_backend_removal,
     plan_backends,
+    services_behind,
 )
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
 from proconsul.publishing.changes import PlannedWrite, StoredEntries, delete, foreign_entry, put
@@ -77,6 +79,7 @@ def plan_publication(
             route = present._replace(backend=backend.name)
             if request.options.jwt_providers is not None:
                 route = route._replace(jwt_providers=request.options.jwt_providers)
+            route = route._replace(behind=services_behind(backend, route.jwt_providers, stored))
             plan.gateway += routes.plan_route(route, stored)
         plan.routes.append(route)
         backends.add(backend)
@@ -90,7 +93,8 @@ def _backend(
 ) -> SiteBackend:
     if present.backend:
         former = SiteBackend.named(present.backend, stored)
-        if former.service == request.service and request.datacenter is None:
+        has_datacenter = request.datacenter in (None, former.datacenter or None)
+        if former.service == request.service and has_datacenter:
             return former
         if former.service != request.service and not request.may_replace:
             raise CommandError(
@@ -98,6 +102,10 @@ def _backend(
                 " -replace"
             )
     if request.datacenter:
+        if not placement.homes and request.datacenter not in placement.silent:
+            raise CommandError(
+                f"{request.datacenter} has no {request.service} in the mesh: {advise_absent(request.service)}"
+            )
         return SiteBackend(request.service, request.datacenter)
     return choose_backend(request.service, placement, stored)
 
@@ -115,7 +123,9 @@ def _backend_of_edited(
 
 
 def _backends(entry: kinds.HTTPRouteConfigEntry, stored: StoredEntries) -> list[SiteBackend]:
-    return [SiteBackend.named(name, stored) for name in sorted(backends_of(entry))]
+    route = SiteRoute.of(entry)
+    names = [route.backend] if route else sorted(backends_of(entry))
+    return [SiteBackend.named(name, stored) for name in names]
 
 
 def _add_certificates(
@@ -163,7 +173,8 @@ def plan_withdrawal(
     writes: list[PlannedWrite] = []
     foreign = []
     ended = {}
-    for entry in routes.edge_routes(stored):
+    # A route with a JWT goes last, or an open one would take its requests meanwhile.
+    for entry in sorted(routes.edge_routes(stored), key=lambda row: bool(row.jwt_providers())):
         has_service = any(backend.service == service for backend in _backends(entry, stored))
         has_host = not hosts or _hostnames([entry]).intersection(("*", *hosts))
         if not (has_service and has_host and (not path or routes.has_path(entry, path))):

@@ -63,6 +63,8 @@ class Rollout:
         self._deadline = time.monotonic() + wait_s
         self._diagnose = diagnose
         self._report = report
+        self._retried: set[str] = set()
+        """The certificates whose first failure was reported."""
         self._witnesses: list[str] = []
         """The edges that have served the route in its latest check."""
 
@@ -148,6 +150,9 @@ class Rollout:
             pause_s = parse_rfc3339(progress.next_attempt) - time.time()
             if time.monotonic() + pause_s > self._deadline:
                 raise _not_working(problem)
+            if name not in self._retried:
+                self._retried.add(name)
+                self._report(f"==> An attempt has failed, and another follows: {reason}")
         return problem
 
     def _check_route(self, route: SiteRoute) -> Refusal | None:

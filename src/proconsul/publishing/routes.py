@@ -62,6 +62,8 @@ class SiteRoute(NamedTuple):
     backend: str = ""
     """It is empty if the route is not planned yet, or is an operator's."""
     jwt_providers: Sequence[str] = ()
+    behind: Sequence[str] = ()
+    """Services to which `backend` leads. They have the weight 0, so that a JWT protects them too."""
 
     @classmethod
     def of(cls, entry: r.HTTPRouteConfigEntry) -> SiteRoute | None:
@@ -71,9 +73,8 @@ class SiteRoute(NamedTuple):
             return None
         jwt = rule.filters.jwt or IntentionJWTRequirement()
         providers = [provider.name for provider in jwt.providers or ()]
-        route = cls(
-            entry.hostnames[0], rule.matches[0].path.value, rule.services[0].name, providers
-        )
+        backend, *behind = (service.name for service in rule.services)
+        route = cls(entry.hostnames[0], rule.matches[0].path.value, backend, providers, behind)
         return route if is_same(route.entry(), entry) else None
 
     @property
@@ -88,7 +89,7 @@ class SiteRoute(NamedTuple):
     @property
     def revision(self) -> str:
         """Responses carry it. Otherwise a probe could not tell this route from the one that it replaces."""
-        return short_digest(" ".join((self.url, self.backend, *self.jwt_providers)))
+        return short_digest(" ".join((self.url, self.backend, *self.jwt_providers, *self.behind)))
 
     @property
     def match(self) -> r.HTTPMatch:
@@ -102,7 +103,10 @@ class SiteRoute(NamedTuple):
                 [HTTPHeaderModifiers(set={REVISION_HEADER: self.revision})]
             ),
             matches=[self.match],
-            services=[r.HTTPService(self.backend, weight=1)],
+            services=[
+                r.HTTPService(self.backend, weight=1),
+                *(r.HTTPService(name, weight=0) for name in self.behind),
+            ],
         )
         parent = ResourceReference(kinds.API_GATEWAY, EDGE_SERVICE, HTTPS)
         return r.HTTPRouteConfigEntry(

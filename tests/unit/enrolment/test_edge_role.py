@@ -11,9 +11,11 @@ import pytest
 from proconsul.domain.catalog.types import API_GATEWAY, NodeService
 from proconsul.domain.enrolment.grants import Grant, GrantRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.enrolment.branch_grants import changed_roles
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.publishing.certificates import SiteCertificate
@@ -71,6 +73,9 @@ async def test_no_other_invitation_or_grant_gives_the_name_of_the_edge(cluster: 
         grant = GrantRequest(token=ROOT, target="dc1", node="s1", services=(name,))
         with pytest.raises(DomainError, match="service name"):
             await server.call(methods.MACHINES_GRANT, grant)
+    to_branch = GrantRequest(target="shop1", services=("edge",), to_branch=True)
+    with pytest.raises(DomainError, match="reserved"):
+        changed_roles(Roles().with_branch("shop1"), to_branch, "dc1")
     assert "no private keys" in check_edge(server.context, "shop1", is_branch=True).reason
 
 

@@ -22,7 +22,8 @@ from tests.support.certs import TestAuthority
 # In this order, no entry is needed by a later one.
 KINDS = (
     "http-route", "route-policy", "api-gateway", "acme-certificate", "inline-certificate",
-    "service-intentions", "service-resolver", "service-failover", "service-defaults", "jwt-provider",
+    "service-intentions", "service-splitter", "service-resolver",
+    "service-failover", "service-defaults", "jwt-provider",
 )  # fmt: skip
 CA = "-acme-directory https://127.0.0.1:1/dir"
 
@@ -132,6 +133,64 @@ def test_a_repeated_command_keeps_the_restrictions_that_it_does_not_name(
     assert "route-policy/a.test" not in operator.entries()
 
 
+def _open_site(operator: Operator, options: str = "") -> str:
+    """Publishes `web`, and returns the command that protects its /admin."""
+    operator.write(
+        "jwt-provider", "login", JSONWebKeySet={"Remote": {"URI": "https://127.0.0.1:1"}}
+    )
+    operator.run(f"publish web -host a.shop.test {operator.files('*.shop.test')} {options}")
+    return "publish web -host a.shop.test -path /admin -jwt-provider login"
+
+
+def _split(operator: Operator, service: str, to: str) -> None:
+    for name in (service, to):
+        operator.write("service-defaults", name, Protocol="http")
+    operator.write("service-splitter", service, Splits=[{"Service": to, "Weight": 100}])
+
+
+@pytest.mark.parametrize(
+    ("of_open", "of_admin", "target"),
+    [("-datacenter dc1", "", "web"), ("", "-datacenter dc1", "web"), ("", "", "v2")],
+)
+def test_a_jwt_protects_what_is_behind_an_alias_or_splitter_and_spares_the_open_path(
+    operator: Operator, of_open: str, of_admin: str, target: str
+) -> None:
+    protect = _open_site(operator, of_open)
+    if target != "web":
+        _split(operator, "web", target)
+    operator.run(f"{protect} {of_admin}")
+    assert not operator.run(protect)
+    assert "not published" in operator.run("unpublish v2")
+    _split(operator, "api", target)
+    assert "responds with 500" in operator.refused("publish api -host b.shop.test")
+
+
+def test_a_jwt_breaks_no_other_route_without_consent(operator: Operator) -> None:
+    protect = _open_site(operator)
+    _split(operator, "api", "web")
+    operator.run("publish api -host b.shop.test")
+    assert "b.shop.test responds with 500" in operator.refused(protect)
+    assert "Warning" in operator.run(f"{protect} -force")
+    assert not operator.run(protect)
+
+
+def test_a_protected_path_is_not_opened_by_accident(operator: Operator) -> None:
+    protect = _open_site(operator)
+    operator.run(protect)
+    assert "a.shop.test/admin reaches web" in operator.refused("unpublish web -path /admin")
+    assert "b.shop.test/admin reaches web" in operator.refused("publish web -host b.shop.test")
+    operator.run(f"{protect} -host b.shop.test")
+    operator.run("publish web -host b.shop.test")
+    output = operator.run("unpublish web")
+    assert output.index("b.shop.test\n") < output.index("~admin")
+
+
+def test_an_alias_stays_while_a_splitter_names_it(operator: Operator) -> None:
+    _open_site(operator, "-datacenter dc1")
+    _split(operator, "api", "edge_dc1_web")
+    assert "edge_dc1_web" not in operator.run("unpublish web")
+
+
 def test_the_entries_of_an_operator_are_neither_changed_nor_deleted(operator: Operator) -> None:
     operator.client.intention.create(source_name="edge", destination_name="web", action="allow")
     operator.run(f"publish web -host a.test -rate-limit 5/s {operator.files('a.test')}")
@@ -171,6 +230,7 @@ def test_publishing_overrules_no_intention_and_surprises_no_caller(operator: Ope
     operator.write("service-intentions", "web", Sources=[{"Name": "*", "Permissions": [public]}])
     assert "intention" not in operator.run(line)
     assert "-replace" in operator.refused("publish api -host a.test")
+    assert "has no wbe" in operator.refused("publish wbe -host a.test -replace -datacenter dc1")
 
 
 def test_consent_holds_for_later_hosts_but_not_for_another_ca(operator: Operator) -> None:

@@ -28,6 +28,7 @@ from proconsul.publishing.planner import (
 )
 from proconsul.publishing.rollout import Rollout, apply_all
 from proconsul.publishing.routes import RouteOptions
+from proconsul.publishing.side_effects import side_effects
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
@@ -38,6 +39,9 @@ _HOST = re.compile(r"(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9
 _PATH = re.compile(r"(/\.?[\w-][\w.-]*)*/?", re.ASCII)
 _UNITS_S = {"s": 1, "m": 60, "h": 3600}
 _DRY_RUN = bool_flag("dry-run", "Print the changes, without any private key, and make none.")
+_FORCE = bool_flag(
+    "force", "Go on although a route would fail, or a path with a JWT would also be open."
+)
 
 
 @command(
@@ -72,6 +76,7 @@ _DRY_RUN = bool_flag("dry-run", "Print the changes, without any private key, and
         "rate-limit", "The requests of one client at each edge, as 10/s, 100/m or 1000/h, or none."
     ),
     duration_flag("wait", "How long to wait until the site works. 0 does not wait.", 120.0),
+    _FORCE,
     _DRY_RUN,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
@@ -98,6 +103,7 @@ def publish(parsed: Parsed) -> None:
         stored = StoredEntries(primary)
         ask_consent = cache(_mention_terms if parsed["dry-run"] else _ask_consent)
         plan = plan_publication(request, placement, stored, ask_consent)
+        _check_side_effects(parsed, plan.writes, stored)
     if parsed["dry-run"]:
         _print_writes([*plan.writes, *plan_succession(plan, stored)])
         return
@@ -108,6 +114,7 @@ def publish(parsed: Parsed) -> None:
 @command(
     strings_flag("host", "Withdraw only this DNS name. May be repeated."),
     string_flag("path", "Withdraw only the route with this -path."),
+    _FORCE,
     _DRY_RUN,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
@@ -126,7 +133,9 @@ def unpublish(parsed: Parsed) -> None:
     primary = in_primary(connect(parsed))
     with error_prefix(f"Cannot unpublish {service}", CommandError, ProconsulError):
         primary.machine.list()  # Lists hide entries from a weak token, which would look like success.
-        writes, foreign = plan_withdrawal(service, hosts, path, StoredEntries(primary))
+        stored = StoredEntries(primary)
+        writes, foreign = plan_withdrawal(service, hosts, path, stored)
+        _check_side_effects(parsed, writes, stored)
     if parsed["dry-run"]:
         _print_writes(writes)
     elif writes:
@@ -138,6 +147,20 @@ def unpublish(parsed: Parsed) -> None:
             f"{service} stays public by routes that an operator has written or edited: {', '.join(foreign)}."
             " Run `proconsul config delete -kind http-route -name NAME`, and repeat this command with -host"
         )
+
+
+def _check_side_effects(
+    parsed: Parsed, writes: Sequence[PlannedWrite], stored: StoredEntries
+) -> None:
+    effects = side_effects(writes, stored)
+    if effects and not parsed["force"]:
+        lines = "".join(f"  - {effect}\n" for effect in effects)
+        raise CommandError(
+            f"After this change,\n{lines}Change those routes first, give a path its -jwt-provider for"
+            " every -host, or add -force if you intend this"
+        )
+    for effect in effects:
+        out(f"==> Warning: after this change, {effect}")
 
 
 def _service(parsed: Parsed) -> str:

@@ -14,6 +14,7 @@ from proconsul.domain.mesh.edge.conditions import route_conditions
 from proconsul.domain.mesh.edge.precedence import EdgeRequest, find_candidate, route_table
 from proconsul.domain.mesh.edge.protection import with_lookalikes
 from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.mesh.edge.inspection.faults import all_faults
 from proconsul.mesh.edge.inspection.state import BoundEdge
 from proconsul.mesh.edge.inspection.tracing import trace_request
 from proconsul.mesh.envoy.assembly import Assembly
@@ -149,6 +150,17 @@ def test_a_backend_reaches_a_protected_service_only_if_its_rule_allows_it(divers
     ):
         assert has_failure(route("r", own), *others) == is_refused
         assert is_diagnosed(inspected(route("r", own), *others)) == is_refused
+        faults = all_faults(inspected(route("r", own), *others))
+        assert any("responds with 500" in fault.reason for fault in faults) == is_refused
+
+
+def test_a_service_behind_a_protected_backend_serves_only_the_open_paths_of_that_backend() -> None:
+    both = {"Services": [{"Name": "b"}, {"Name": "a", "Weight": 0}]}
+    site = route("site", rule("/admin", JWT=token_of("p")) | both, rule("/", "b"))
+    to_a = router({"PathPrefix": "/"}, Service="a")
+    assert not has_failure(site, to_a)
+    assert has_failure(site, to_a | {"Name": "c"}, route("other", rule("/c", "c")))
+    assert has_failure(site, to_a, route("direct", rule("/a", JWT=token_of("q"))))
 
 
 def test_a_router_cannot_forge_claims() -> None:

@@ -7,35 +7,60 @@ lead that service's requests to the protected one, whose intentions allow the ga
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
 
 from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch
-from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, DiscoveryTarget
-from proconsul.domain.mesh.edge.binding import ListenerBinding
+from proconsul.domain.mesh.discovery_chain.compile import compile_chain
+from proconsul.domain.mesh.discovery_chain.types import (
+    ChainEntries,
+    CompiledDiscoveryChain,
+    CompileRequest,
+    DiscoveryTarget,
+)
+from proconsul.domain.mesh.edge.binding import ListenerBinding, RouteEntry
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.util.gocase import go_lower
 
-ProtectedServices: TypeAlias = Mapping[str, set[str]]
-"""By a backend's name in lower case: a description of each token that a rule demands for it."""
+
+class TokenDemand(NamedTuple):
+    """What one rule demands for a service."""
+
+    token: str
+    """A description that is equal for equal requirements."""
+    fronts: frozenset[str]
+    """If the service has the weight 0: the rule's other backends, behind which it stands."""
+
+
+ProtectedServices: TypeAlias = Mapping[str, set[TokenDemand]]
+"""By a backend's name in lower case."""
+UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT, so use a terminating gateway"
 _PATH_CHARS_MAX = 2048
 """Envoy might reject the expression for a longer path, and with it all routes."""
 
 
 def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedServices:
     """Returns the services that rules with a JWT name, with any weight."""
-    protected: dict[str, set[str]] = {}
+    protected: dict[str, set[TokenDemand]] = {}
     for bound in listeners:
         for attachment in bound.attachments:
             for candidate in candidates_of(bound.listener, attachment.route):
-                if token := _token_of(candidate):
-                    for service in _services_of(candidate):
-                        protected.setdefault(service, set()).add(token)
+                for service, demand in _demands(candidate):
+                    protected.setdefault(service, set()).add(demand)
     return protected
+
+
+def _demands(candidate: Candidate) -> Iterator[tuple[str, TokenDemand]]:
+    if token := _token_of(candidate):
+        called = frozenset(
+            go_lower(row.name) for row in candidate.rule.services or () if row.weight
+        )
+        for service in _services_of(candidate):
+            yield service, TokenDemand(token, frozenset() if service in called else called)
 
 
 def reached_services(
@@ -57,21 +82,61 @@ def forbidden_nodes(
     """Returns the keys of the resolvers that a rule must not use, each with the reason.
 
     A rule may reach a protected service if it names that service, or demands the same token.
+    So may the backend behind which the service stands, since that gets the protected requests anyway.
     """
     named = _services_of(candidate)
-    tokens = {_token_of(candidate)}
+    token = _token_of(candidate)
+    backend = go_lower(chain.service_name)
     forbidden = {}
     for key, node in (chain.nodes or {}).items():
         if resolver := node.resolver:
             failover = resolver.failover.targets if resolver.failover else None
             targets = [(chain.targets or {})[each] for each in (resolver.target, *(failover or ()))]
             for name, needed in reached_services(targets, protected).items():
-                if name not in named and needed != tokens:
+                is_met = all(row.token == token or backend in row.fronts for row in needed)
+                if name not in named and not is_met:
                     forbidden[key] = (
                         f"it can lead to {name} without the JWT for that service, so demand the same "
                         f"token, or allow it by adding {name} to the rule with Weight 0"
                     )
     return forbidden
+
+
+def blocked_routes(
+    listeners: Sequence[ListenerBinding], entries: ChainEntries, datacenter: str
+) -> Iterator[tuple[RouteEntry, str]]:
+    """Yields the routes that fail for the sake of another's JWT, each with the predicate of a sentence."""
+    protected = protected_services(listeners)
+    for bound in listeners if protected else ():
+        for route in (attachment.route for attachment in bound.attachments):
+            for backend in route.valid_backends:
+                chain = chain_of(backend, entries, datacenter)
+                if bound.listener.protocol == "tcp" and is_unverified(chain):
+                    yield route.entry, f"has its port closed: {UNVERIFIED_BACKEND}"
+                for candidate in candidates_of(bound.listener, route):
+                    if predicate := describe_block(candidate, chain, protected):
+                        yield route.entry, predicate
+
+
+def chain_of(backend: str, entries: ChainEntries, datacenter: str) -> CompiledDiscoveryChain:
+    """Compiles the chain of a valid backend for a diagnosis."""
+    return compile_chain(CompileRequest(backend, datacenter, "consul", datacenter), entries)
+
+
+def is_unverified(chain: CompiledDiscoveryChain) -> bool:
+    """Returns True if the chain has a target that could be any service."""
+    return any(target.external for target in (chain.targets or {}).values())
+
+
+def describe_block(
+    candidate: Candidate, chain: CompiledDiscoveryChain, protected: ProtectedServices
+) -> str | None:
+    """Returns the predicate of a sentence about the route, if the rule calls a forbidden node."""
+    backend = chain.service_name
+    if any(row.name == backend and row.weight for row in candidate.rule.services or ()):
+        for reason in forbidden_nodes(candidate, chain, protected).values():
+            return f"responds with 500 to some or all requests for {backend}: {reason}"
+    return None
 
 
 def with_lookalikes(table: RouteTable) -> RouteTable:

@@ -14,6 +14,7 @@ from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyCon
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.config_entries.status import StatusCondition
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.edge.binding import (
     CheckedRoute,
     GatewayBinding,
@@ -22,6 +23,7 @@ from proconsul.domain.mesh.edge.binding import (
 )
 from proconsul.domain.mesh.edge.conditions import BOUND, is_failure, route_conditions
 from proconsul.domain.mesh.edge.precedence import candidates_of
+from proconsul.domain.mesh.edge.protection import blocked_routes
 from proconsul.mesh.edge.inspection.certificates import certificate_faults
 from proconsul.mesh.edge.inspection.state import BoundEdge, declared_hosts
 from proconsul.util.listing import some_names
@@ -32,6 +34,8 @@ def all_faults(state: BoundEdge) -> list[EdgeFault]:
     faults = [*instance_faults(state), *certificate_faults(state)]
     for binding in state.bindings.values():
         faults += _listener_faults(binding)
+        blocked = blocked_routes(binding.listeners, ChainEntries.of(state.find), state.datacenter)
+        faults += (entry_fault(causes.BACKEND_ROUTING, entry, reason) for entry, reason in blocked)
     for route in state.routes:
         faults += route_faults(state, route)
     faults += _unused_policies(state)

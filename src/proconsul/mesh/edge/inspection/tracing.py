@@ -25,8 +25,7 @@ from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyCon
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
-from proconsul.domain.mesh.discovery_chain.compile import compile_chain
-from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
 from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
 from proconsul.domain.mesh.edge.ports import (
@@ -43,7 +42,8 @@ from proconsul.domain.mesh.edge.precedence import (
     route_table,
 )
 from proconsul.domain.mesh.edge.protection import (
-    forbidden_nodes,
+    chain_of,
+    describe_block,
     protected_services,
     with_lookalikes,
 )
@@ -262,9 +262,7 @@ def _routing_fault(
         if (conflict.rule_index, conflict.match_index, conflict.backend) == place:
             return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, conflict.describe())
     if protected := protected_services(state.listeners(gateway)):
-        request = CompileRequest(backend, state.datacenter, "consul", state.datacenter)
-        chain = compile_chain(request, ChainEntries.of(state.find))
-        for reason in forbidden_nodes(candidate, chain, protected).values():
-            predicate = f"responds with 500 to some or all requests for {backend}: {reason}"
+        chain = chain_of(backend, ChainEntries.of(state.find), state.datacenter)
+        if predicate := describe_block(candidate, chain, protected):
             return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, predicate)
     return None

@@ -25,7 +25,11 @@ from proconsul.domain.mesh.edge.binding import (
     check_route,
 )
 from proconsul.domain.mesh.edge.ports import listeners_by_port, redirect_table
-from proconsul.domain.mesh.edge.protection import protected_services
+from proconsul.domain.mesh.edge.protection import (
+    UNVERIFIED_BACKEND,
+    is_unverified,
+    protected_services,
+)
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.certificates import (
@@ -142,9 +146,8 @@ def _add_listeners(
     elif first.attachments:
         upstream = snapshot.upstreams[first.attachments[0].route.valid_backends[0]]
         # Its protocol keeps any other chain from leading to a service that speaks HTTP.
-        is_external = any(target.external for target in (upstream.chain.targets or {}).values())
-        if is_external and protected_services(binding.listeners):
-            assembly.leave_out(name, "ExternalSNI could bypass a JWT, so use a terminating gateway")
+        if is_unverified(upstream.chain) and protected_services(binding.listeners):
+            assembly.leave_out(name, UNVERIFIED_BACKEND)
             return
         assembly.add(name, tcp_listeners, port, upstream.chain, upstream.leases)
 

@@ -1,0 +1,84 @@
+"""Finds what a plan would do to the edge's routes with a JWT, and to their neighbors (ADR 73)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.edge.binding import Referents, RouteEntry, bind_checked, check_route
+from proconsul.domain.mesh.edge.derived import route_referents
+from proconsul.domain.mesh.edge.precedence import (
+    EdgeRequest,
+    RouteTable,
+    find_candidate,
+    route_table,
+)
+from proconsul.domain.mesh.edge.protection import blocked_routes
+from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.publishing import listeners, routes
+from proconsul.publishing.backends import SiteBackend
+from proconsul.publishing.changes import PlannedWrite, StoredEntries
+from proconsul.publishing.routes import SiteRoute
+
+_ANY_DATACENTER = "any"
+"""The services in a chain are the same in all datacenters."""
+
+
+def side_effects(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[str]:
+    """Describes the routes that would begin to fail, and the new ways around a JWT. Raises `ApiError`."""
+    planned = stored.after(writes)
+    before = _generated(stored)
+    known = set(_faults(stored, before))
+    # The path of a deleted route still counts, because a wider route may take its requests.
+    return sorted(set(_faults(planned, before | _generated(planned))) - known)
+
+
+def _generated(stored: StoredEntries) -> dict[str, SiteRoute]:
+    return {route.name: route for route in map(SiteRoute.of, routes.edge_routes(stored)) if route}
+
+
+def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[str]:
+    gateway = listeners.edge_gateway(stored)
+    entries: list[RouteEntry] = [
+        *routes.edge_routes(stored),
+        *stored.all(kinds.TCPRouteConfigEntry),
+    ]
+    protected = [route for route in generated.values() if route.jwt_providers]
+    if not (protected or any(entry.jwt_providers() for entry in (gateway, *entries))):
+        return
+    checked = (
+        check_route(entry, route_referents(entry, stored.find, _ANY_DATACENTER))
+        for entry in entries
+    )
+    bound = bind_checked(gateway, checked, Referents({})).listeners
+    for entry, predicate in blocked_routes(bound, stored.chain, _ANY_DATACENTER):
+        yield f"the {entry.KIND} {entry.name} {predicate}"
+    table = route_table(row for row in bound if row.listener.name == listeners.HTTPS)
+    for route in protected:
+        yield from _ways_around(route, table, stored)
+
+
+def _ways_around(route: SiteRoute, table: RouteTable, stored: StoredEntries) -> Iterator[str]:
+    """Finds the hosts that serve the route's path openly, and other services' rules that name its own."""
+    own = SiteBackend.named(route.backend, stored)
+    for host, candidates in table.items():
+        taker = find_candidate(table, EdgeRequest(host, route.path))
+        for candidate in candidates:
+            services = candidate.rule.services or ()
+            if not any(row.name == own.service for row in services):
+                continue
+            called = (SiteBackend.named(row.name, stored) for row in services if row.weight)
+            places = {backend.datacenter for backend in called if backend.service == own.service}
+            providers = provider_names(required_token(candidate.listener, candidate.rule))
+            name = candidate.route.entry.name
+            if not places and set(providers) != set(route.jwt_providers):
+                yield f"the http-route {name} may lead to {own.service} without the JWT of {route.url}"
+            elif candidate is taker and not providers and _may_overlap(own.datacenter, places):
+                url = f"https://{host}{route.path}"
+                yield f"{url} reaches {own.service} without a JWT, by the http-route {name}"
+
+
+def _may_overlap(datacenter: str, others: set[str]) -> bool:
+    """An empty name stands for any datacenter."""
+    return not datacenter or not others.isdisjoint(("", datacenter))
