@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import multiprocessing
 import sys
 import traceback
 from concurrent.futures import ProcessPoolExecutor
@@ -52,7 +53,8 @@ def main() -> int:
     _print_row(*["---"] * 4)
     missed = False
     for topic in topics:
-        with ProcessPoolExecutor(1) as process:
+        # The fork server, which is the default since Python 3.14, does not import a package's __main__.
+        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process:
             for figure in process.submit(_figures, topic).result():
                 _print_row(figure.work, figure.measured, figure.goal, _VERDICTS[figure.met])
                 missed |= figure.met is False

@@ -23,6 +23,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=sys.argv[1])
+context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
 context.verify_mode = ssl.CERT_REQUIRED
 context.load_cert_chain(*sys.argv[2:])
 server = http.server.ThreadingHTTPServer(("", 443), Handler)

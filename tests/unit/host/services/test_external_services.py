@@ -22,6 +22,7 @@ from tests.support.certs import CertificateFiles, TestAuthority
 def tls_server(files: CertificateFiles) -> Iterator[int]:
     """Yields the port of a server that demands a client certificate."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_cert_chain(files.certificate, files.key)
 
