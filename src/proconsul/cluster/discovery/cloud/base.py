@@ -89,6 +89,7 @@ class CloudProvider(Struct, frozen=True):
                 f"discover-{self.name}: apache-libcloud is not installed: install the extra "
                 "`cloud` (pip install apache-libcloud)"
             ) from None
+        _verify_certificates_like_go()
         secrets: Secrets = [value for key, value in args.items() if is_secret(key)]
         secrets += [os.environ.get(key, "") for key in self.environment]
         try:
@@ -102,6 +103,17 @@ class CloudProvider(Struct, frozen=True):
             # for unexpected responses. The cause is not chained, since it may show secrets.
             text = _explain(error)
         raise DiscoveryError(f"discover-{self.name}: {scrubbed(text, secrets)}")
+
+
+def _verify_certificates_like_go() -> None:
+    """Keeps urllib3 from demanding the strict profile of RFC 5280, as it does since Python 3.13.
+
+    That profile refuses private CAs that Consul and our other clients accept. Chains, dates and names are
+    still verified. libcloud takes no `SSLContext`, so this replaces the flag that urllib3 would add.
+    """
+    from urllib3.util import ssl_  # deptry: ignore[DEP003]
+
+    vars(ssl_)["VERIFY_X509_STRICT"] = 0
 
 
 def _explain(error: Exception) -> str:
