@@ -1,15 +1,16 @@
 """The validated cache behind HTTP responses and the leader's entity tags (ADR 36).
 
-Nothing expires and no write invalidates an entry. Its owner validates it before each use, and then reports a
-hit or a miss. Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al., 2017).
+No write invalidates an entry. Its owner validates it before each use, and then reports a hit or a miss.
+Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al., 2017).
 This is not the cache of `?cached`, which may return outdated data (`reads.agent_cache`).
 """
 
 from __future__ import annotations
 
 import mmap
+import time
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
@@ -24,22 +25,35 @@ ENTRY_COST_BYTES = 1536
 """The memory of an entry and its dependencies, in addition to its request and its response."""
 ENTRY_FRACTION = 32
 """An entry may use the memory divided by this number. A larger one would evict too many others."""
+IDLE_S = 600.0
+"""A new entry replaces those that were unused for this long, even if the cache is not full. Otherwise, reads
+of deleted services and keys would make the process grow for days."""
+IDLE_REMOVALS_MAX = 4
+"""How many idle entries one new entry replaces. Freeing all of them would block the event loop."""
 SLOTS = 1 << 20
 """How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
 
 
 class CachedRead(Struct, Generic[V]):
-    """A value, the metrics that each hit repeats, and its memory in bytes."""
+    """A value, the metrics that each hit repeats, its memory in bytes, and the time of its last use."""
 
     value: V
     counted: MetricsRecording
     size: int
+    used_at: float
 
 
 class ValidatedCache(Generic[V]):
     """Values by key, in at most `bytes_max` of memory. `name` is the label of its metrics."""
 
-    def __init__(self, name: str, bytes_max: int, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        name: str,
+        bytes_max: int,
+        metrics: Metrics,
+        monotonic: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._monotonic = monotonic
         self._labels = (("cache", name),)
         self._metrics = metrics
         self._bytes = 0
@@ -58,6 +72,7 @@ class ValidatedCache(Generic[V]):
         """Returns the entry, which still has to be validated; None if there is none."""
         if (entry := self._entries.get(key)) is not None:
             self._entries.move_to_end(key)
+            entry.used_at = self._monotonic()
         return entry
 
     def count_hit(self, entry: CachedRead[V], took_ms: float = 0.0) -> None:
@@ -81,8 +96,14 @@ class ValidatedCache(Generic[V]):
         if (size := size + ENTRY_COST_BYTES) * ENTRY_FRACTION > self._bytes_max:
             return
         counted = self._recordings.setdefault((*counted.counters, *counted.timers), counted)
-        self._entries[key] = CachedRead(value, counted, size)
+        now = self._monotonic()
+        self._entries[key] = CachedRead(value, counted, size, now)
         self._bytes += size
+        for _ in range(IDLE_REMOVALS_MAX):
+            oldest_key, oldest = next(iter(self._entries.items()))
+            if now - oldest.used_at < IDLE_S:
+                break
+            self.discard(oldest_key)
         while self._bytes > self._bytes_max:
             self.discard(next(iter(self._entries)))
             self._metrics.incr("consul.read_cache.evicted", 1, self._labels)
