@@ -107,7 +107,8 @@ async def replace_node(agents: Datacenter) -> None:
         created = await http.request("PUT", "/v1/session/create", {"TTL": "1m"})
         lock = json.loads(created.body)["ID"]
         await http.request("PUT", f"/v1/kv/{name}?acquire={lock}")
-        for path in ("kv", "catalog/node", "health/connect", "discovery-chain"):
+        # A response is cached at its second request.
+        for path in ("kv", "catalog/node", "health/connect", "discovery-chain") * 2:
             await http.request("GET", f"/v1/{path}/{name}")
         await http.request("GET", f"/v1/health/service/{name}?cached")
         await http.request("GET", f"/v1/agent/connect/ca/leaf/{name}")

@@ -112,6 +112,8 @@ def start_mesh(stack: ExitStack, caller: Agent, callee: Agent) -> None:
         (callee, gateway(callee.host)),
         (callee, api),
     )
+    # Consul's gateway does not route to a sidecar whose service is missing from the catalog.
+    callee.register({"Name": "api", "Port": APPLICATION_PORT})
     for admin_port, (agent, proxy) in enumerate(proxies, 19000):
         agent.register(proxy | {"Address": agent.host})
         spawn(stack, [
