@@ -37,8 +37,8 @@ AGENTS = ("Server 1", "Server 2", "Server 3", "Client")
 PERIODS = 6
 SAMPLES = 20
 """A period's figure is the median of so many samples."""
-GROWTH_MAX = 1.03
-"""From the last period but two to the last one."""
+GROWTH_PER_HOUR_MAX = 0.045
+"""This is 3% in the last third of two hours. It is a rate, so that a shorter run is no easier to pass."""
 FILES_SLACK = 5
 WATCHES = 100
 KEYS = 1000
@@ -208,7 +208,9 @@ def print_verdicts(periods: list[list[Usage]], minutes: float) -> bool:
     for name, (mib, files), (last_mib, last_files) in zip(
         AGENTS, periods[-3], periods[-1], strict=True
     ):
-        is_level = last_mib <= mib * GROWTH_MAX and last_files <= files + FILES_SLACK
+        is_level = (
+            last_mib / mib - 1 <= GROWTH_PER_HOUR_MAX * hours and last_files <= files + FILES_SLACK
+        )
         print(
             f"{name} {'has levelled off' if is_level else 'still grows'}: {last_mib / mib - 1:+.1%},"
             f" {(last_mib - mib) / hours:+.1f} MiB an hour, {last_files - files:+.0f} file descriptors"

@@ -15,6 +15,7 @@ from tests.support.features import features_of
 
 ROOT = Path(__file__).resolve().parents[2]
 CONSUL = {"CONSUL": "CONSUL"}
+_MARKED_MODULE = re.compile(rb"(?m)^pytestmark = .*mark\.(alone|soak)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,9 @@ def _test_all() -> Iterator[Part]:
     yield from _by_feature(Part("interop", "interop"), _files("interop/test_*.py"))
     # `soak-timed` runs the other files, with stricter assertions.
     untimed = sorted({*_files("e2e/test_*.py")} - {*_timed_files()})
-    yield from _by_feature(Part("e2e", "e2e-together"), untimed)
+    # pytest fails if a part has no tests.
+    together = [path for path in untimed if not _MARKED_MODULE.search((ROOT / path).read_bytes())]
+    yield from _by_feature(Part("e2e", "e2e-together"), together)
     yield Part("timed/alone", "e2e-alone", tuple(untimed), is_timed=True)
 
 

@@ -114,6 +114,7 @@ def test_the_parts_have_each_command_and_file_of_the_long_targets_once() -> None
     )
     by_mark = ("soak-marked", "e2e-alone")
     files = Counter(path for part in parts if part.arguments not in by_mark for path in part.files)
+    files |= Counter({path for part in parts if part.arguments in by_mark for path in part.files})
     for pattern in (
         "e2e/**/test_*.py",
         "interop/**/test_*.py",
