@@ -146,6 +146,8 @@ def _wrk(port: int, connections: int, *flags: str) -> str:
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if "Non-2xx" in output or "Socket errors" in output:
         raise SystemExit(f"requests have failed: {output}")
+    if " 0 requests in" in output:
+        raise SystemExit(f"no request was completed; is the machine overloaded? {output}")
     return output
 
 
