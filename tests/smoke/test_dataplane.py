@@ -100,7 +100,11 @@ def test_the_bootstrap_has_the_access_logs(site: Site) -> None:
     ["connect-proxy", "mesh-gateway", "api-gateway", "ingress-gateway", "terminating-gateway"],
 )
 def test_a_stream_waits_for_its_registration_and_ends_with_it(site: Site, kind: str) -> None:
-    call = xds(site, kind, site.login(kind))
+    token = site.login(kind)
+    if kind == "api-gateway":  # its token must also read the routes
+        template = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": kind}}
+        token = site.put("acl/token", {"TemplatedPolicies": [template]})["SecretID"]
+    call = xds(site, kind, token)
     until(lambda: f"proxy {kind}-pod connected" in site.server.log())
     site.register(kind, kind)
     assert CLUSTER.encode() in next(call)

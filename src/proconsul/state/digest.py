@@ -21,7 +21,8 @@ from msgspec.structs import astuple, replace
 from proconsul.domain.base import ZERO_TIME, bytes_of, encode, is_byte_field, view_of
 from proconsul.domain.catalog.types import HealthCheck
 from proconsul.domain.kv.types import DirEntry
-from proconsul.domain.mesh.config_entries.kinds import BoundAPIGatewayConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import BoundAPIGatewayConfigEntry, ConfigEntry
+from proconsul.domain.mesh.config_entries.status import ControlledEntry, EntryStatus
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
@@ -93,10 +94,8 @@ def _freeze(t: Tables) -> dict[str, Iterable[bytes]]:
     }
     # A restore drops a configuration without a provider, which Consul 1.3 could store.
     rows["ca_config"] = [item for item in t.ca_config.items() if item[1].provider]
-    # The snapshots of earlier builds lack the services of a bound gateway, which follow from its routes.
     rows["config_entries"] = (
-        (key, replace(row, services=None) if isinstance(row, BoundAPIGatewayConfigEntry) else row)
-        for key, row in t.config_entries.copy().items()
+        (key, _comparable_entry(row)) for key, row in t.config_entries.copy().items()
     )
     # Consul 1.16 drops a token's type, which only repeats its link to the management policy.
     rows[TOKENS.index] = (
@@ -138,6 +137,17 @@ def _catalog(peer: str, keys: Iterable[str], snapshot: ReadSnapshot[NodeRows]) -
             yield peer, key, replace(service, locality=UNSET, socket_path=UNSET, peer_name=UNSET)
         for check in checks.values():
             yield peer, key, _without_copies(check)
+
+
+def _comparable_entry(entry: ConfigEntry) -> ConfigEntry:
+    if isinstance(entry, BoundAPIGatewayConfigEntry):
+        # The snapshots of earlier builds lack the services, which follow from the routes.
+        return replace(entry, services=None)
+    if isinstance(entry, ControlledEntry):
+        # Consul's leader sorts the stored conditions in place, so its snapshots differ from its log.
+        conditions = sorted(entry.status.conditions or (), key=lambda row: _pack(_canonical(row)))
+        return replace(entry, status=EntryStatus(conditions))
+    return entry
 
 
 def _without_copies(check: HealthCheck) -> HealthCheck:

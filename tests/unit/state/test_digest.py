@@ -58,7 +58,7 @@ def test_other_digests_for_the_same_log_need_another_version() -> None:
         fsm.apply(index, command)
     assert digests(fsm) == digests(restored(current.STATE))
     both = json.dumps([digests(fsm), digests(old._apply()[0])], sort_keys=True)
-    assert (DIGEST_VERSION, sha256(both.encode()).hexdigest()[:16]) == (1, "fee85c8045e6b9f3")
+    assert (DIGEST_VERSION, sha256(both.encode()).hexdigest()[:16]) == (2, "fee85c8045e6b9f3")
 
 
 def _groups(t: Tables) -> Iterator[dict[Any, Any]]:

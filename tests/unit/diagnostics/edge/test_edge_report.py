@@ -57,6 +57,15 @@ def status(site: PublishedSite) -> list[str]:
     return ["~" * row.is_tolerated + row.finding.cause.code for row in advice if row.finding]
 
 
+def federation_warnings(site: PublishedSite) -> Any:
+    context: Any = site.dc1
+    return run_blocking(edge_warnings(context))
+
+
+def describe(site: PublishedSite, query: EdgeQuery) -> Any:
+    return run_blocking(site.rpc(methods.EDGE_DESCRIBE, query))
+
+
 def order(name: str = "shop", **issuance: str) -> Json:
     return {
         "Kind": "acme-certificate",
@@ -149,8 +158,7 @@ def test_failed_instances_are_named_and_are_warnings_for_the_federation(
     assert (status(site), site.verdict()) == (["~edge-degraded"], "depends: edge-degraded")
     site.dc1.register("edge", "critical", kind="api-gateway")
     assert (status(site), site.verdict()) == (["edge-down"], "fails: edge-down")
-    context: Any = site.dc1
-    (warning,) = run_blocking(edge_warnings(context))
+    (warning,) = federation_warnings(site)
     assert (warning.cause.id, warning.severity) == ("edge-down", "warning")
 
 
@@ -218,7 +226,7 @@ def test_a_reader_of_the_catalog_gets_no_secret(site: PublishedSite) -> None:
         shop_route(rule("web", Matches=[hidden]), name="invalid"),
     )
     query = EdgeQuery(datacenter="dc1", token="secret", request=UrlRequest(host="shop.test"))
-    summary = run_blocking(site.rpc(methods.EDGE_DESCRIBE, query))
+    summary = describe(site, query)
     assert summary.traces[0].backends
     for secret in (b"hunter2", b"PRIVATE KEY"):
         assert secret in msgpack.encode(site.dc1.store.config_entries.all().value)

@@ -116,7 +116,7 @@ def sample(type_: Any, number: int, depth: int = 0) -> Any:
     if origin is Annotated:
         return sample(arguments[0], number, depth)
     if origin is dict:
-        return {"key": sample(arguments[1], number, depth)}
+        return {sample(arguments[0], 1): sample(arguments[1], number, depth)}
     if origin is not None:
         return [sample(arguments[0], number, depth + 1)] if depth < 4 else []
     if issubclass(type_, Enum):
