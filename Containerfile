@@ -1,10 +1,10 @@
 # An image with the conventions of Consul's image: see docs/how-to/containers.md.
-ARG BASE=docker.io/library/debian:12-slim
+ARG BASE=docker.io/library/debian:13-slim
 
 FROM $BASE AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-pip
 COPY . /source
-RUN python3 /source/packaging/build.py /dist
+RUN python3 /source/packaging/build.py /dist --formats deb --system-python
 
 FROM $BASE
 # The IDs and the second name are those of Consul's image, so that its volumes and `--user consul` work.

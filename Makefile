@@ -31,7 +31,7 @@ help:
 	@echo "make ci             also real tests of each feature and peer, and the quorum's faults; as root"
 	@echo "make test-all       also all further cases. FEATURE=name selects from tests/features.toml"
 	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
-	@echo "make dist           the wheel and the Debian packages, into dist"
+	@echo "make dist           the wheel, .deb and .rpm, into dist. DIST_ARGS='--architectures amd64 arm64' builds both"
 	@echo "make soak           longer proofs than CI has time for, over an hour. It takes FEATURE=name, too"
 	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
 	@echo "make interop-kubernetes CHART=path CONSUL_K8S=path DATAPLANE=path KUBE_BIN=path   HashiCorp's Helm chart with our image"
@@ -285,7 +285,7 @@ release-check: setup
 
 dist:
 	$(if $(DIST),,rm -rf dist)
-	$(or $(PYTHON),python3) packaging/build.py $(DIST)
+	$(or $(PYTHON),python3) packaging/build.py $(DIST) $(DIST_ARGS)
 
 lock:
 	scripts/lock

@@ -51,10 +51,16 @@ def run(*argv: str | Path) -> str:
     return done.stdout
 
 
-def add_layer(state: Path, script: str, *volumes: str) -> None:
+def add_layer(state: Path, script: str, *volumes: str, root: Path | None = None) -> None:
     """Runs a script in the Debian root, without a network. Its changes are in `state / "upper"`."""
-    root = peers.debian_root()
+    root = root or peers.debian_root()
     run("unshare", "--net", IN_ROOT, state, root, *volumes, "--", "sh", "-ec", script)
+
+
+def build(dist: Path, options: str) -> None:
+    """Runs the tutorial's build command, with options of packaging/build.py."""
+    command = steps_of("tutorials/install.md")["build"].split()
+    run(*command, "-C", ROOT, f"DIST={dist}", f"DIST_ARGS={options}", f"PYTHON={sys.executable}")
 
 
 @pytest.fixture(scope="session")
@@ -74,7 +80,8 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
         if not (directory / "done").exists():
             steps = steps_of("tutorials/install.md")
             dist = directory / "dist"
-            run(*steps["build"].split(), "-C", ROOT, f"DIST={dist}", f"PYTHON={sys.executable}")
+            has_one_python = peers.image_root() == peers.debian_root()
+            build(dist, "--formats deb --system-python" if has_one_python else "--formats deb")
             _repack_as_new(directory)
             script = f"cd /mnt\n{steps['install']}{steps['envoy']}"
             add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")
@@ -93,9 +100,9 @@ def _repack_as_new(directory: Path) -> None:
     run("dpkg-deb", "-Znone", "--build", tree, directory / "new")
 
 
-def boot(machines: list[Machine], packages: Path, *layers: Path) -> None:
+def boot(machines: list[Machine], packages: Path, *layers: Path, root: Path | None = None) -> None:
     """Boots Debian with further layers, and moves each machine's shell into it."""
-    lower = ":".join(map(str, (*layers, peers.debian_root())))
+    lower = ":".join(map(str, (*layers, root or peers.debian_root())))
     for machine in machines:
         state = machine.directory / "root"
         volumes = [

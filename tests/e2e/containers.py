@@ -26,8 +26,9 @@ def image(tmp_path_factory: pytest.TempPathFactory, packages: Path) -> str:
         assert name in {"RUN", "COPY", "VOLUME", "EXPOSE", "ENTRYPOINT", "CMD"}
         lines += {"RUN": [f"{text} || exit"], "COPY": [f"cp /mnt/{text}"]}.get(name, [])
     state = tmp_path_factory.mktemp("image")
-    add_layer(state, "\n".join(lines), f"{packages}/dist:/dist:ro", f"{ROOT}:/mnt:ro")
-    return f"{state}/upper:{peers.debian_root()}"
+    root = peers.image_root()
+    add_layer(state, "\n".join(lines), f"{packages}/dist:/dist:ro", f"{ROOT}:/mnt:ro", root=root)
+    return f"{state}/upper:{root}"
 
 
 def process(environment: Mapping[str, str], user: str = "") -> list[str]:

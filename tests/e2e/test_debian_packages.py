@@ -21,7 +21,7 @@ CONTENTS = "tar -c --sort=name -C / etc/proconsul var/lib/proconsul | sha256sum"
 
 
 def test_only_the_locked_runtime_dependencies_are_installed(packages: Path) -> None:
-    found = packages.glob("installed/upper/usr/lib/proconsul/lib/*/*/*.dist-info")
+    found = packages.glob("installed/upper/usr/lib/proconsul/site-packages/*.dist-info")
     installed = {path.stem.lower().replace("-", "==").replace("_", "-") for path in found}
     listed, locked = (
         set(re.findall(r"(?m)^\S+==\S+", path.read_text()))

@@ -56,13 +56,18 @@ def machines(tmp_path: Path, packages: Path) -> Iterator[list[Machine]]:
     """After the README, `web` on m1 in dc1 calls `api` on m2 in dc2. m3 and m4 are spare machines there."""
     with some_machines(tmp_path, range(1, 5), only_gateways((1, 11), (2, 3, 4, 12))) as found:
         install(found, packages)
-        first, second, *_ = found
-        _start_applications(found)
-        _join(second, JOIN, first.types(FOUND, SLOW_S))
-        second.types(ADD_API, SLOW_S)
-        assert "web reaches api at 127.0.0.1:20000" in first.types(ADD_WEB, SLOW_S)
-        _until_works(first, second)
+        follow_readme(found)
         yield found
+
+
+def follow_readme(machines: list[Machine]) -> None:
+    """Types the README's commands on the first two machines, and waits until its call works."""
+    first, second, *_ = machines
+    _start_applications(machines)
+    _join(second, JOIN, first.types(FOUND, SLOW_S))
+    second.types(ADD_API, SLOW_S)
+    assert "web reaches api at 127.0.0.1:20000" in first.types(ADD_WEB, SLOW_S)
+    _until_works(first, second)
 
 
 def _start_applications(machines: list[Machine]) -> None:

@@ -105,6 +105,27 @@ def debian_root() -> Path:
     return missing("no Debian in .peers: run scripts/get-peers as root")
 
 
+def image_root() -> Path:
+    """Returns Debian 13, the base of the image. Until `make soak` has fetched it, `debian_root` stands in."""
+    return next(filter(Path.exists, locations(Path(".peers/debian-trixie"))), None) or debian_root()
+
+
+def soak_directory(name: str) -> Path:
+    """Returns a Debian or a Python that only `make soak` installs, such as "python3.14"."""
+    found = next(filter(Path.exists, locations(Path(".peers", name))), None)
+    return found or missing(f"no {name} in .peers: run scripts/get-peers --soak as root")
+
+
+def rpmbuild() -> str:
+    """Returns the path of the program that builds RPM packages."""
+    return shutil.which("rpmbuild") or missing("no rpmbuild: apt-get install rpm")
+
+
+def qemu_arm64() -> str:
+    """Returns the path of QEMU's user-mode emulator for arm64."""
+    return shutil.which("qemu-aarch64") or missing("no qemu-aarch64: run scripts/get-peers --soak")
+
+
 def etcd() -> str:
     """Returns the path of etcd, which only `make soak` installs."""
     return str(_from_conda("bin/etcd"))

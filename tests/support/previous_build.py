@@ -10,6 +10,8 @@ import pytest
 PREVIOUS = "0e5ec51f"
 BEFORE_SOCKETS = "7d10df9c"
 """The last build whose `setup` and `services add` connected Envoys by TCP."""
+BEFORE_PORTABLE_PACKAGES = "ffeeb85d"
+"""A late build whose package fits only one version of Python."""
 
 
 def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS) -> Path:

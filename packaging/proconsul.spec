@@ -1,0 +1,100 @@
+# A template for build.py, which has staged the files. Binaries stay as they are in the locked wheels.
+%global __os_install_post %{nil}
+%global debug_package %{nil}
+%global _build_id_links none
+%global _binary_payload w6.zstdio
+%global _binary_filedigest_algorithm 8
+%global _rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm
+
+Name: proconsul
+Version: $version
+Release: $revision
+Summary: Service networking for several datacenters, compatible with Consul
+License: Apache-2.0
+AutoReqProv: no
+Requires: (python3 >= $python with python3 < $next_python~)
+Requires: glibc >= $glibc, libgcc, libstdc++, coreutils, findutils, grep, sed, shadow-utils
+Requires(preun,postun): coreutils, grep, sed
+Recommends: ca-certificates, iproute
+Suggests: proconsul-envoy, proconsul-consul
+
+%description
+The agent and the command line, with the versions of all Python libraries
+that they were tested with. Run "proconsul setup" to start an agent.
+The libraries' licenses are in /usr/lib/proconsul/site-packages/*.dist-info.
+
+%package envoy
+Summary: Envoy $envoy for the gateways and sidecars of proconsul
+AutoReqProv: no
+Requires: proconsul, glibc >= $glibc
+
+%description envoy
+proconsul runs this Envoy unless there is another one on the PATH.
+
+%package consul
+Summary: proconsul under the name "consul"
+BuildArch: noarch
+AutoReqProv: no
+Requires: proconsul
+
+%description consul
+A link for Nomad and for scripts. It cannot be installed on a machine that
+has another program named "consul".
+
+%install
+mkdir -p %{buildroot}
+for tree in %{_sourcedir}/proconsul*; do
+  cp -al "$$tree/usr" %{buildroot}
+done
+mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
+
+%pre
+# RPM passes the number of versions that will be installed. Each scriptlet translates it to dpkg's action.
+[ "$$1" -gt 1 ] || exit 0
+set -- upgrade
+$prerm
+
+%posttrans
+# At any earlier time, the new release would include modules that only the previous version has.
+set -- configure
+$postinst
+
+%triggerpostun -- python3
+[ "$$2" -gt 0 ] || exit 0
+set -- triggered
+$postinst
+
+%preun
+[ "$$1" = 0 ] || exit 0
+set -- remove
+$prerm
+
+%postun
+[ "$$1" = 0 ] || exit 0
+set -- purge
+$postrm
+
+%pre consul
+[ "$$1" = 1 ] || exit 0
+set -- install
+$preinst
+
+%files
+/usr/bin/proconsul
+/usr/lib/proconsul
+%exclude /usr/lib/proconsul/bin/envoy
+/usr/lib/systemd/system/*
+/usr/lib/systemd/system-preset/*
+/usr/share/bash-completion/completions/proconsul
+/usr/share/fish/vendor_completions.d/proconsul.fish
+/usr/share/zsh/site-functions/_proconsul
+%doc /usr/share/doc/proconsul
+
+%files envoy
+/usr/lib/proconsul/bin/envoy
+
+%files consul
+/usr/bin/consul
+/usr/share/bash-completion/completions/consul
+/usr/share/fish/vendor_completions.d/consul.fish
+/usr/share/zsh/site-functions/_consul

@@ -1,0 +1,109 @@
+"""Builds our wheel, and unpacks the locked wheels for any architecture and version of Python."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from zipfile import ZipFile
+
+ROOT = Path(__file__).resolve().parents[1]
+OMITTED_EXTRAS = {"dev", "docs", "testing", "envoy"}
+GLIBC_MINOR = 34
+"""No wheel may need a later glibc than 2.34 (PEP 600)."""
+_PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-input", "--no-deps")
+
+
+def run(*command: str | Path) -> str:
+    """Returns the output of a command, or exits if it fails."""
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"{done.stdout}dist: this failed: {' '.join(map(str, command))}")
+    return done.stdout
+
+
+def write(path: Path, text: str, mode: int = 0o644) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, encoding="utf-8")
+    path.chmod(mode)
+
+
+def locked(requirements: Iterable[str]) -> dict[str, str]:
+    """Returns the lock file's entries by name, for the requirements and their dependencies (`# via`)."""
+    lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
+    pattern = r"(?m)^(?P<pin>(?P<name>[\w.-]+)==.*\n(?: +--hash.*\n)+)(?P<via>(?: +#.*\n)*)"
+    entries = {entry["name"]: entry for entry in re.finditer(pattern, lock)}
+    names: set[str] = set()
+    added = {re.split(r"[^\w.-]", text)[0].lower().replace("_", "-") for text in requirements}
+    if missing := added - entries.keys():
+        sys.exit(f"dist: requirements.lock lacks {', '.join(sorted(missing))}: run make lock")
+    while added:
+        names |= added
+        added = {name for name in entries.keys() - names if added & {*entries[name]["via"].split()}}
+    return {name: entries[name]["pin"] for name in sorted(names)}
+
+
+def runtime_requirements() -> dict[str, str]:
+    """Returns the lock file's entries for all that an agent may import."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    extras = project["optional-dependencies"]
+    optional = [text for name in extras.keys() - OMITTED_EXTRAS for text in extras[name]]
+    return locked([*project["dependencies"], *optional])
+
+
+def build_wheel(work: Path, output: Path) -> Path:
+    # In the checkout, setuptools would also pack deleted modules that an earlier build has left.
+    ignore = shutil.ignore_patterns("__pycache__", "*.egg-info")
+    shutil.copytree(ROOT / "src", work / "source/src", ignore=ignore)
+    for name in ("pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, work / "source")
+    run(sys.executable, "-m", "venv", "--without-pip", work / "tools")
+    write(work / "tools.txt", "".join(locked(["setuptools"]).values()))
+    pip = [sys.executable, "-m", "pip", "--python", str(work / "tools")]
+    run(
+        *pip, "install", *_PIP_OPTIONS, "--require-hashes", "--no-compile", "-r", work / "tools.txt"
+    )
+    run(*pip, "wheel", *_PIP_OPTIONS, "--no-build-isolation", "-w", output, work / "source")
+    return next(output.glob("*.whl"))
+
+
+def unpack_locked(pins: dict[str, str], machine: str, pythons: Sequence[str], target: Path) -> None:
+    """Unpacks wheels for a machine such as "aarch64", and for ascending versions such as "3.11".
+
+    One directory serves all versions, because extension modules have theirs in their file names
+    (PEP 3149). Wheels that are pure or use the stable ABI are downloaded only for the first.
+    """
+    tags = ["manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, GLIBC_MINOR + 1))]
+    options = [f"--platform={tag}_{machine}" for tag in reversed(tags)]
+    options += [*_PIP_OPTIONS, "--require-hashes", "--only-binary=:all:"]
+    remaining = dict(pins)
+    for python in pythons:
+        if not remaining:
+            return
+        with tempfile.TemporaryDirectory() as directory:
+            write(file := Path(directory, "requirements.txt"), "".join(remaining.values()))
+            download = ["download", f"--python-version={python}", f"--dest={directory}"]
+            run(sys.executable, "-m", "pip", *download, *options, "-r", file)
+            for wheel in sorted(Path(directory).glob("*.whl")):
+                unpack(wheel, target)
+                name, *_, abi, _ = wheel.stem.split("-")
+                if abi in {"none", "abi3"}:
+                    del remaining[name.lower().replace("_", "-")]
+
+
+def unpack(wheel: Path, target: Path) -> None:
+    """Adds a wheel's files except its scripts. Exits if one contradicts a file of another wheel."""
+    with ZipFile(wheel) as archive:
+        for member in archive.infolist():
+            path = target / member.filename
+            if member.is_dir() or ".data/scripts/" in member.filename:
+                continue
+            if not path.exists():
+                archive.extract(member, target)
+            elif ".dist-info/" not in member.filename and path.read_bytes() != archive.read(member):
+                sys.exit(f"dist: {wheel.name} and another wheel differ in {member.filename}")
