@@ -21,47 +21,94 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
+    container: debian:12
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends make python3-pip rpm
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make dist DIST_ARGS='--architectures amd64 arm64 --formats deb rpm'
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+          if-no-files-found: error
+
+  install:
+    needs: build
     strategy:
+      fail-fast: false
       matrix:
-        system: ["debian:12", "ubuntu:24.04", "debian:13"]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        system: ["debian:12", "debian:13", "ubuntu:24.04", "almalinux:10", "fedora:44"]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 20
     container: ${{ matrix.system }}
     env:
       DEBIAN_FRONTEND: noninteractive
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends make python3-pip
-      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v5
         with:
-          persist-credentials: false
-      - run: make dist
+          name: dist
       - name: Check that the packages install, have the tag's version, and federate
         run: |
-          apt-get install -y ./dist/*.deb
+          if command -v dnf; then
+            dnf install -y util-linux ./*."$(uname -m)".rpm ./*.noarch.rpm
+          else
+            apt-get update
+            apt-get install -y ./*_"$(dpkg --print-architecture)".deb ./*_all.deb
+          fi
           consul version | grep -F "proconsul $GITHUB_REF_NAME,"
           cd /tmp && runuser -u nobody -- proconsul dev -once
+
+  # The auditor runs in a job of its own, which can neither sign nor publish.
+  audit:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+      - name: Write the SBOM, and fail if a dependency has a known vulnerability
+        run: |
+          grep -hv '^[.]/' requirements.txt requirements-envoy.txt > dependencies.txt
+          pipx install pip-audit==2.9.0
+          pip-audit --strict --disable-pip --require-hashes -r dependencies.txt
+          pip-audit --strict --disable-pip --require-hashes -r dependencies.txt -f cyclonedx-json -o sbom.cdx.json
       - uses: actions/upload-artifact@v4
         with:
-          name: dist-${{ strategy.job-index }}
-          # The wheel serves all systems, and requirements.txt has the hash of one build of it.
-          path: ${{ strategy.job-index == 0 && 'dist/*' || 'dist/*.deb' }}
+          name: sbom
+          path: sbom.cdx.json
           if-no-files-found: error
 
   draft:
-    needs: [test, test-all, build]
+    needs: [test, test-all, install, audit]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
+      attestations: write
       contents: write
+      id-token: write
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
+          name: dist
           path: dist
-          merge-multiple: true
+      - uses: actions/download-artifact@v5
+        with:
+          name: sbom
+          path: dist
+      - working-directory: dist
+        run: sha256sum --check SHA256SUMS && sha256sum sbom.cdx.json >> SHA256SUMS
+      - uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: dist/*
       - env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          (cd dist && sha256sum -- *.deb *.whl *.txt > SHA256SUMS)
           awk '/^## / { section++; next } section == 1' CHANGELOG.md > notes.md
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dist/*

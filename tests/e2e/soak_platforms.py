@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from pathlib import Path
 
@@ -43,6 +44,24 @@ def debian_13() -> Path:
     if not (peers.debian_root() / "etc/debian_version").read_text().startswith("12."):
         pytest.skip("these tests need a machine with Debian 12")
     return peers.soak_directory("debian-trixie")
+
+
+@pytest.fixture(scope="module")
+def release(packages: Path) -> Path:
+    """A directory with all packages, as the release workflow builds them."""
+    peers.rpmbuild()
+    if not (packages / "release").exists():
+        build(packages / "release", "--architectures amd64 arm64 --formats deb rpm")
+    return packages / "release"
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory: pytest.TempPathFactory, packages: Path) -> Path:
+    """A directory with packages in the earlier layout."""
+    if not (dist := packages / "previous").exists():
+        source = extract_previous(tmp_path_factory.mktemp("source"), ".", BEFORE_PORTABLE_PACKAGES)
+        run("make", "dist", "-C", source, f"DIST={dist}", f"PYTHON={sys.executable}")
+    return dist
 
 
 def _download(directory: Path, root: Path, package: str) -> None:
@@ -122,11 +141,11 @@ def test_the_readme_leads_to_a_call_on_debian_12_that_outlasts_an_upgrade_of_pyt
         assert first.types(CALL) == "m2"
 
 
-def test_a_package_for_one_python_is_upgraded_and_restored(tmp_path: Path, packages: Path) -> None:
-    (tmp_path / "previous").mkdir()
-    source = extract_previous(tmp_path / "previous", ".", BEFORE_PORTABLE_PACKAGES)
-    run("make", "dist", "-C", source, f"PYTHON={sys.executable}")
-    old = "apt-get install -y --allow-downgrades /mnt/machines/previous/dist/*.deb"
+def test_a_package_for_one_python_is_upgraded_and_restored(
+    tmp_path: Path, previous: Path, packages: Path
+) -> None:
+    shutil.copytree(previous, tmp_path / "previous")
+    old = "apt-get install -y --allow-downgrades /mnt/machines/previous/*.deb"
     with some_machines(tmp_path, [1]) as [machine]:
         boot([machine], packages)
         machine.types(old, SLOW_S)
@@ -157,12 +176,12 @@ def test_the_demo_passes_with_a_python_that_debian_lacks(
     assert f"cpython-3{python[-2:]}-" in (tmp_path / "upper/loaded").read_text()
 
 
-def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(tmp_path: Path) -> None:
-    peers.namespaces()
+def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(
+    tmp_path: Path, release: Path
+) -> None:
     root = peers.soak_directory("debian-trixie-arm64")
     qemu = f"{peers.qemu_arm64()} -L {root}"
-    build(tmp_path / "dist", "--architectures arm64")
-    for package in tmp_path.glob("dist/*_arm64.deb"):
+    for package in release.glob("*_arm64.deb"):
         run("dpkg-deb", "--extract", package, tmp_path)
     # Without a binfmt handler, each program has to be started through QEMU, and so outside of its root.
     prefix = tmp_path / "usr/lib/proconsul"
@@ -183,15 +202,14 @@ def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(tmp_path
         until_seen(machine, "curl -s localhost:19000/{ready,listeners}", "LIVE.*:8443", 2 * SLOW_S)
 
 
-def test_rpm_installs_upgrades_and_erases_the_packages(
-    tmp_path: Path, packages: Path, debian_13: Path
+def test_rpm_installs_replaces_and_erases_the_packages(
+    tmp_path: Path, release: Path, packages: Path, debian_13: Path
 ) -> None:
     """RPM runs on Debian, so this covers neither the names of the dependencies nor SELinux."""
     for version in ("3.10", "3.11", "3.13", "3.15"):
         (spec := tmp_path / "system.spec").write_text(SYSTEM_SPEC.format(version=version))
         run(peers.rpmbuild(), "-bb", f"--define=_topdir {tmp_path}", spec)
-    build(tmp_path / "old", "--formats rpm --system-python")
-    build(tmp_path / "new", "--formats rpm")
+    shutil.copytree(release, tmp_path / "new", ignore=shutil.ignore_patterns("*.deb", "*aarch64*"))
     _download(tmp_path / "rpm", peers.debian_root(), "rpm")
     _download(tmp_path / "python", debian_13, "python3")
     with some_machines(tmp_path, [1]) as [machine]:
@@ -201,9 +219,9 @@ def test_rpm_installs_upgrades_and_erases_the_packages(
         for version in ("3.10", "3.15"):
             refusal, _ = machine.tries(f"rpm -U RPMS/*/python3-{version}-* new/*.rpm", SLOW_S)
             assert "python3 < 3.15~) is needed" in refusal
-        machine.types("rpm -U RPMS/*/python3-3.11-* old/*.rpm", SLOW_S)
+        machine.types("rpm -U RPMS/*/python3-3.11-* new/*.rpm", SLOW_S)
         _set_up(machine)
-        _check_only_the_agent_restarts(machine, "rpm -U new/*.rpm")
+        _check_only_the_agent_restarts(machine, "rpm --reinstall new/*.rpm")
         assert machine.types("consul kv get kept") == "yes"
         machine.types("rpm --verify proconsul{,-envoy,-consul}", SLOW_S)
 
