@@ -101,7 +101,7 @@ def stage_documentation(tree: Path) -> None:
     """Adds the pages that messages refer to, such as docs/how-to/snapshots.md."""
     target = tree / "usr/share/doc/proconsul"
     shutil.copytree(ROOT / "docs", target / "docs", copy_function=shutil.copyfile)
-    for page in ROOT.glob("*.md"):
+    for page in (*ROOT.glob("*.md"), ROOT / "LICENSE"):
         shutil.copyfile(page, target / page.name)
 
 

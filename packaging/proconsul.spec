@@ -4,7 +4,7 @@
 %global _build_id_links none
 %global _binary_payload w6.zstdio
 %global _binary_filedigest_algorithm 8
-%global _rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm
+%define _rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm
 
 Name: proconsul
 Version: $version
