@@ -91,6 +91,9 @@ $preinst
 %doc /usr/share/doc/proconsul
 
 %files envoy
+# RPM may erase this package last, so it owns the directories too.
+%dir /usr/lib/proconsul
+%dir /usr/lib/proconsul/bin
 /usr/lib/proconsul/bin/envoy
 
 %files consul

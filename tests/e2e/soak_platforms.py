@@ -180,7 +180,8 @@ def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(
     tmp_path: Path, release: Path
 ) -> None:
     root = peers.soak_directory("debian-trixie-arm64")
-    qemu = f"{peers.qemu_arm64()} -L {root}"
+    # The default CPU has pointer authentication, which is very slow to emulate.
+    qemu = f"{peers.qemu_arm64()} -cpu neoverse-n1 -L {root}"
     for package in release.glob("*_arm64.deb"):
         run("dpkg-deb", "--extract", package, tmp_path)
     # Without a binfmt handler, each program has to be started through QEMU, and so outside of its root.
