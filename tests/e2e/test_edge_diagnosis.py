@@ -33,6 +33,12 @@ def running(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterato
             "/v1/acl/token", {"SecretID": READER, "Policies": [{"Name": "reader"}]}
         )
         edge.backend("web")
+
+        def is_registered() -> None:
+            if not edge.mesh.primary.get(f"/v1/catalog/service/{GATEWAY}"):
+                raise Missing("it is not in the catalog")
+
+        until(is_registered, "the gateway", 40)
         assert diagnosis(edge) == ("edge-no-listener", ["edge-unchecked"])
         check = {"Name": "up", "ServiceID": GATEWAY, "TTL": "1h", "Status": "passing"}
         edge.mesh.primary.put("/v1/agent/check/register", check)
