@@ -126,8 +126,13 @@ async def test_force_leave_goes_both_ways(tmp_path: Path):
         await eventually(lambda: theirs.sees("victim", "failed"), "for them too")
         await ours.pool.force_leave("victim")
         await eventually(lambda: theirs.sees("victim", "left"), "they heard of it")
-        await theirs.cli("force-leave", "-prune", "victim")
-        await eventually(lambda: ours.status("victim") is None, "pruned here too")
+
+        async def is_pruned() -> bool:
+            # Serf may send all copies of a broadcast to the dead victim, and no push/pull repeats a prune.
+            await theirs.cli("force-leave", "-prune", "victim")
+            return ours.status("victim") is None
+
+        await eventually(is_pruned, "pruned here too")
 
 
 async def test_keys_are_listed_installed_used_and_removed_from_their_side(tmp_path: Path):
