@@ -132,6 +132,7 @@ nav:
           - Requests of a branch: reference/branch-requests.md
           - Ports, files and limits: reference/ports-files-limits.md
           - Platforms: reference/platforms.md
+          - reference/release-check.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md
           - ACLs: reference/http-acl.md
