@@ -91,7 +91,10 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
 
 
 def test_an_upgrade_from_the_build_before_sockets_fails_no_call(tmp_path: Path) -> None:
-    """dc1 needs two gateways, because its other servers mark a restarting server's gateway as failed."""
+    """dc1 needs two gateways, because that build does not announce its stop (ADR 52).
+
+    The other servers take the stop for a crash, and withdraw the gateway on that machine.
+    """
     dc1 = {"s1": BOTH, "s2": "server", "s3": BOTH, "c1": "client"}
     dc2 = {"t1": BOTH, "c2": "client"}
     build = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
