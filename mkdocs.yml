@@ -151,6 +151,7 @@ nav:
           - Compatibility: reference/compatibility.md
           - Differences: reference/divergence.md
       - The project:
+          - Known limits: reference/known-limits.md
           - Changelog: changelog.md
           - Security policy: security-policy.md
   - Explanation:
