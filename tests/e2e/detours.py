@@ -20,6 +20,8 @@ from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
 
 DETOUR_S = 10.0
+QUEUED_CALLS_S = 12.5
+"""If only large packets are dropped, calls wait 7.2 s for the checks and 5 s for old handshakes (ADR 45)."""
 RETURN_S = 60.0
 ONE_WAY = [("dc1", "dc2")]
 BOTH_WAYS = [("dc1", "dc2"), ("dc2", "dc1")]
@@ -98,7 +100,7 @@ class Link:
             for direction in directions:
                 self.network.cut_link(*direction, on=False)
 
-    def detours(self, relay: str, kinds: tuple[str, ...] = ALL) -> None:
+    def detours(self, relay: str, kinds: tuple[str, ...] = ALL, calls_s: float = DETOUR_S) -> None:
         """Measures from now until each kind of traffic works, and checks that it passes the relay."""
         began = time.monotonic()
 
@@ -108,7 +110,7 @@ class Link:
 
         with ThreadPoolExecutor() as pool:
             times = dict(zip(kinds, pool.map(recovery_s, kinds), strict=True))
-        _report(f"detour through {relay}", times, DETOUR_S)
+        _report(f"detour through {relay}", times, DETOUR_S, calls_s)
         self._fill_pool()  # no dead connection is left in it
         for kind in kinds:
             assert until(partial(self._is_relayed, relay, kind), kind), kind
@@ -132,7 +134,7 @@ class Link:
                 raise Missing(f"only {list(times)} do")
 
         until(check, f"all avoid {relay}", interval_s=0.5)
-        _report("first choice again", times, RETURN_S)
+        _report("first choice again", times, RETURN_S, RETURN_S)
 
     @contextmanager
     def open_connection(self) -> Iterator[Callable[[], None]]:
@@ -175,7 +177,8 @@ class Link:
             call(Api(partial(self.network.connect, self.web.host, address), 1.0), body=payload)
 
 
-def _report(what: str, times: dict[str, float], limit_s: float) -> None:
+def _report(what: str, times: dict[str, float], servers_s: float, calls_s: float) -> None:
     print(f"[measured] {what}:", ", ".join(f"{kind} {s:.1f} s" for kind, s in times.items()))
     if QUIET_MACHINE:
-        assert max(times.values()) <= limit_s, times
+        for kind, took_s in times.items():
+            assert took_s <= (calls_s if kind in CALLS else servers_s), times

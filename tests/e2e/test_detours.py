@@ -16,7 +16,7 @@ from proconsul.dev import netns
 from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
-from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, ONE_WAY, Link
+from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, DETOUR_S, ONE_WAY, QUEUED_CALLS_S, Link
 from tests.e2e.e2e_support import cluster_stat, command, measured
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
@@ -121,12 +121,13 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
         link.mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc2"]))
         link.settles_on("dc3")
         for name, match in faults.items():
+            calls_s = QUEUED_CALLS_S if name == "large packets" else DETOUR_S
             for direction in (("dc3", "dc1"), ("dc2", "dc3")):
                 print(f"[measured] {' to '.join(direction)} drops {name}")
                 link.avoids("dc4")
                 netns.run([*link.network.cut_link_command(*direction, on=True), *match])
                 # The other kinds go on using their established connections.
-                link.detours("dc4", ("tcp",) if name == "new connections" else ALL)
+                link.detours("dc4", ("tcp",) if name == "new connections" else ALL, calls_s)
                 netns.run([*link.network.cut_link_command(*direction, on=False), *match])
 
 
