@@ -132,7 +132,6 @@ nav:
           - Requests of a branch: reference/branch-requests.md
           - Ports, files and limits: reference/ports-files-limits.md
           - Platforms: reference/platforms.md
-          - reference/release-check.md
       - HTTP API:
           - Conventions and all routes: reference/http-api.md
           - ACLs: reference/http-acl.md
@@ -152,6 +151,7 @@ nav:
           - Differences: reference/divergence.md
       - The project:
           - Known limits: reference/known-limits.md
+          - Results of the release check: reference/release-check.md
           - Changelog: changelog.md
           - Security policy: security-policy.md
   - Explanation:

@@ -24,7 +24,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
-    assert 'href="../overview.html#what-is-missing"' in (site / "how-to/migrating.html").read_text()
+    link = 'href="../overview.html#how-datacenters-reach-each-other"'
+    assert link in (site / "how-to/federation.html").read_text()
     assert 'href="how-to/migrating.html"' in (site / "overview.html").read_text()
 
 

@@ -26,7 +26,7 @@ def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: P
     assert re.search(r"[1-9]\d* connections from servers to gateways, 0 directly", done.stdout)
     assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
     assert "api-in-dc1 answers" in done.stdout
-    shown = re.findall(r"(?m)^ +[\d.]+ s  (.+)", _README)
+    shown = _README.partition("```text\n")[2].partition("```")[0].splitlines()
     assert shown
     assert [line for line in shown if line not in done.stdout] == []
     assert not agents_in(tmp_path)

@@ -1,4 +1,4 @@
-"""Every sentence and table row of the README names its evidence in claims.toml."""
+"""The README is short, and each of its sentences and table rows names its evidence in claims.toml."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 import tomllib
 from pathlib import Path
 
+from proconsul import VERSION
 from proconsul.cli.main import COMMANDS
 from tests.unit.docs.test_divergences import ROOT, names_in
 
@@ -49,9 +50,24 @@ def test_the_evidence_exists() -> None:
     assert [name for names in TABLE["claims"].values() for name in names if not exists(name)] == []
 
 
-def test_the_table_of_features_names_only_commands_that_exist() -> None:
-    section = README.partition("\n## What it can do\n")[2].partition("\n## ")[0]
+def test_the_comparison_names_only_commands_that_exist() -> None:
+    section = README.partition("\n## Compared with Consul\n")[2].partition("\n## ")[0]
     named = re.findall(r"`([^`]+)`", "".join(re.findall(r"(?m)^\|.*", section)))
     groups = {command.rsplit(" ", words)[0] for command in COMMANDS for words in range(3)}
     assert named
     assert set(named) - groups == set()
+
+
+def test_the_readme_has_fewer_than_1300_words() -> None:
+    assert len(README.split()) < 1300
+
+
+def test_the_readme_names_this_version() -> None:
+    assert f"this is version {VERSION}," in README
+
+
+def test_the_readme_names_the_packages_of_the_fresh_debian() -> None:
+    script = (ROOT / "scripts/try-fresh-debian").read_text(encoding="utf-8")
+    (installed,) = re.findall(r"(?m)^packages=(.+)", script)
+    (named,) = re.findall(r"`apt-get install ([^`]+)`", README)
+    assert named.split() == installed.split(",")
