@@ -34,7 +34,8 @@ class TxnOperations(ApiGroup[ClientT]):
         """Applies a list of up to 128 operations atomically.
 
         Each has one of the fields below. The response has `Results`, or the status 409 and `Errors`
-        with `OpIndex` and `What`. Consistency modes apply if it only reads.
+        with `OpIndex` and `What`. Consistency modes apply if it only reads. As in Consul, the rest
+        is still committed if the `cas` of a node or check has the right index, but its write fails.
 
         Permissions: key:write on the key.
         """

@@ -113,7 +113,8 @@ OPERATIONS = (
         description=(
             "Applies a list of up to 128 operations atomically. Each has one of the fields below. "
             "The response has `Results`, or the status 409 and `Errors` with `OpIndex` and `What`. "
-            "Consistency modes apply if it only reads."
+            "Consistency modes apply if it only reads. As in Consul, the rest is still committed if "
+            "the `cas` of a node or check has the right index, but its write fails."
         ),
         needs=["key:write on the key"],
         acl_note=(
