@@ -267,12 +267,18 @@ bench: setup peers
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
 
-.PHONY: bench-large bench-calls endurance fresh-debian release-check
+.PHONY: bench-large bench-calls sizing-clients sizing-pods endurance fresh-debian release-check performance-page
 bench-large: setup peers
 	$(BIN)/python -m bench.large_datacenter $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
 
 bench-calls: setup peers
 	$(BIN)/python -m bench.call_cost $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
+
+sizing-clients: setup
+	$(BIN)/python -m bench.sizing $(ARGS)
+
+sizing-pods: setup
+	$(BIN)/python -m bench.proxies sizing $(ARGS)
 
 endurance: setup
 	$(BIN)/python -m bench.endurance $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
@@ -282,6 +288,9 @@ fresh-debian: peers
 
 release-check: setup
 	@set -f; $(BIN)/python -m scripts.release_check $(ARGS) $(PARTS)
+
+performance-page: setup
+	$(BIN)/python -m scripts.release_check.performance $(ARGS)
 
 dist:
 	$(if $(DIST),,rm -rf dist)

@@ -58,7 +58,7 @@ class Program:
         """The command that runs an agent."""
         path = directory / "agent.json"
         fixed = {"bind_addr": host, "client_addr": host, "data_dir": str(directory / "data"),
-                 "node_name": directory.name, "log_level": "err"}  # fmt: skip
+                 "node_name": directory.name, "log_level": "err", "disable_update_check": True}  # fmt: skip
         path.write_text(json.dumps({**LIMITS, **fixed, **config}))
         return [*self.command, "agent", "-config-file", str(path)]
 

@@ -43,8 +43,7 @@ def secured(files: CertificateFiles) -> dict[str, object]:
     """Returns the settings for mutual TLS, encrypted gossip and default deny."""
     return {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key,
             "verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True,
-            "encrypt": _GOSSIP_KEY, "primary_datacenter": "dc1", "disable_update_check": True,
-            **beside.ACL}  # fmt: skip
+            "encrypt": _GOSSIP_KEY, "primary_datacenter": "dc1", **beside.ACL}  # fmt: skip
 
 
 @contextmanager

@@ -24,7 +24,7 @@ from bench.table.figures import Row, markdown
 from bench.table.quorum import transact
 
 HOST = "127.59.2.1"
-SERVER = {"server": True, "bootstrap": True, "disable_update_check": True}
+SERVER = {"server": True, "bootstrap": True}
 INSTANCES_PER_NODE = 10
 KEYS_PER_NODE = 40
 VALUE_BYTES = 100

@@ -113,6 +113,8 @@ class Datacenter:
             "server": True, "bootstrap_expect": servers,
             "retry_join_wan": [f"{NETWORK}.1.1"], "retry_interval_wan": "300ms",
         }  # fmt: skip
+        if servers == 1:  # Consul would wait for up to ten seconds before it elects itself.
+            role["performance"] = {"raft_multiplier": 1}
         self.servers = [Agent(stack, host, common | role, program) for host in hosts]
         ports = {"ports": {"dns": -1, "grpc": GRPC_PORT}}
         self.client = Agent(stack, f"{NETWORK}.{number}.100", common | ports, program)

@@ -78,6 +78,22 @@ def _row(outcome: Outcome, elapsed_s: float) -> str:
     )  # fmt: skip
 
 
+def _print_delays(outcomes: list[Outcome]) -> None:
+    """Prints a table in Markdown, with a row for each limit."""
+    print("\n| Limit, ms | Scenarios | Median delay, ms | Longest delay, ms | Slowest scenario |")
+    print("|---:|---:|---:|---:|---|")
+    for limit_s in sorted({outcome.limit_s for outcome in outcomes}):
+        delays_ms = {
+            outcome.scenario.name: max(outcome.delays).seconds * 1e3
+            for outcome in outcomes
+            if outcome.limit_s == limit_s
+        }
+        slowest = max(delays_ms, key=delays_ms.__getitem__)
+        figures = f"{statistics.median(delays_ms.values()):,.0f} | {delays_ms[slowest]:,.0f}"
+        print(f"| {_limit_ms(limit_s)} | {len(delays_ms)} | {figures} | {slowest} |")
+    print()
+
+
 def _report(program: str, results: Iterator[Outcome]) -> bool:
     """Prints each outcome when it arrives, and then a summary. Returns True if all verdicts are `OK`."""
     print(f"\n{program}\n{_HEADER}", flush=True)
@@ -86,11 +102,7 @@ def _report(program: str, results: Iterator[Outcome]) -> bool:
     for outcome in results:
         print(_row(outcome, time.monotonic() - began), flush=True)
         outcomes.append(outcome)
-    print()
-    for limit_s in sorted({outcome.limit_s for outcome in outcomes}):
-        ms = [max(each.delays).seconds * 1e3 for each in outcomes if each.limit_s == limit_s]
-        print(f"limit {_limit_ms(limit_s)}: {len(ms)} scenarios, "
-              f"median {statistics.median(ms):.0f} ms, longest {max(ms):.0f} ms")  # fmt: skip
+    _print_delays(outcomes)
     for verdict, meaning in VERDICTS.items():
         if numbers := [_number(each.scenario) for each in outcomes if each.verdict == verdict]:
             print(f"{len(numbers)} x {verdict} ({meaning})", *(() if verdict == OK else numbers))

@@ -34,7 +34,7 @@ QUIET_CPU_S = 0.05
 SETTLE_S_MAX = 60.0
 """Agents have finished their work if they use less CPU than this in a pause."""
 _COMMON = {"connect": {"enabled": True}, "ports": {"dns": -1, "grpc": GRPC_PORT},
-           "primary_datacenter": "dc1", "disable_update_check": True, **beside.ACL}  # fmt: skip
+           "primary_datacenter": "dc1", **beside.ACL}  # fmt: skip
 _MESHES = {"transparent": (1000, 200), "declared": (2000, 300)}
 """The numbers of services and of sidecars, by the kind of upstreams."""
 

@@ -1,6 +1,6 @@
 """Measures scale: many real clients beside Consul's, and how our costs grow with size.
 
-    .venv/bin/python -m bench.scale [--small] [--only clients|growth] [--plot FILE] [--consul PATH]
+    .venv/bin/python -m bench.scale [--small] [--only clients|growth] [--consul PATH]
 
 It prints the figures as Markdown tables.
 """
@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import argparse
 import os
-from pathlib import Path
 
 from bench import beside
-from bench.scale import clients, growth, plot
+from bench.scale import clients, growth
 from bench.scale.series import rounded
 
 
@@ -32,15 +31,11 @@ def main() -> None:
     parser.add_argument("--consul", default=consul)
     parser.add_argument("--small", action="store_true", help="only try the benchmark out")
     parser.add_argument("--only", choices=("clients", "growth"))
-    parser.add_argument("--plot", type=Path, help="write the plot to this SVG file")
     options = parser.parse_args()
     if options.only != "growth":
         compare_clients(options.consul, 5 if options.small else 100)
     if options.only != "clients":
-        series = growth.measure(options.small)
-        print(growth.markdown(series), end="")
-        if options.plot:
-            options.plot.write_text(plot.svg(series))
+        print(growth.markdown(growth.measure(options.small)), end="")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The result of a measurement at several sizes, which the table and the plot share."""
+"""The result of a measurement at several sizes."""
 
 from __future__ import annotations
 

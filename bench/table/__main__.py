@@ -1,8 +1,8 @@
-"""Everything in docs/explanation/performance.md, measured in turns with real Consul 1.8.7.
+"""Prints tables for docs/explanation/performance.md, measured alternately with real Consul 1.8.7.
 
     make bench [CONSUL=path] [ARGS="--parts production --only 'KV PUT' --base DIRECTORY"]
 
-Each part that runs in full rewrites its table and its plot.
+`CONSUL` adds a later Consul, and `--consul=` leaves 1.8.7 out, which only the part `federation` needs.
 It needs `wrk`, and root for the part `federation`.
 """
 
@@ -16,11 +16,10 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 
 from bench import beside, dns, federation, start
-from bench.scale import clients, growth, plot
-from bench.table import chart, loads, production
+from bench.scale import clients, growth
+from bench.table import loads, production
 from bench.table.figures import Row, markdown
 from bench.table.quorum import quorum
 from proconsul.dev import netns
@@ -29,9 +28,6 @@ from proconsul.dev.programs import Programs
 from proconsul.dev.spec import Software, WorldError, world_spec
 from proconsul.dev.world import World
 
-PAGE = beside.ROOT / "docs/explanation/performance.md"
-PLOT = beside.ROOT / "docs/assets/performance.svg"
-CHART = beside.ROOT / "docs/assets/beside-consul.svg"
 SETTLE_S = 5.0
 IDLE_S = 10.0
 
@@ -46,7 +42,7 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
         turns = beside.turns(quorums, options.rounds)
         for load in loads.LOADS:
             if re.search(options.only, load.work):
-                row = Row(f"{load.work}, 1/s", load.goal)
+                row = Row(f"{load.work}, 1/s")
                 p99 = Row(f"{load.work}, p99, ms", less_is_better=True)
                 for servers in quorums.values() if load.warm_up_s else ():
                     load.run(servers, load.warm_up_s)
@@ -62,12 +58,12 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
                     row.add(name, dns.measure(servers.leader(), question, options.seconds))
                 yield row
         for what, path in loads.WATCHED.items():
-            row = Row(f"a write wakes 1,000 queries for {what}, ms", 1 / 0.3, less_is_better=True)
+            row = Row(f"a write wakes 1,000 queries for {what}, ms", less_is_better=True)
             if re.search(options.only, row.work):
                 for name, servers in turns:
                     row.add(name, loads.wake_ms(servers, path))
                 yield row
-        row = Row("memory of the three servers after that, MiB", 2, less_is_better=True)
+        row = Row("memory of the three servers after that, MiB", less_is_better=True)
         for name, servers in quorums.items():
             row.add(name, servers.memory_mib())
         yield row
@@ -98,7 +94,7 @@ def idle_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 def start_rows(options: argparse.Namespace) -> Iterator[Row]:
     """Measures the time from exec to the first response of a dev agent."""
-    row = Row("start of a dev agent, ms", 0.5, less_is_better=True)
+    row = Row("start of a dev agent, ms", less_is_better=True)
     for program in beside.programs(options):
         start.agent(program)  # fills the caches of files and compiled modules
     for program in beside.programs(options) * options.rounds * 3:
@@ -108,8 +104,8 @@ def start_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 def federation_rows(options: argparse.Namespace) -> Iterator[Row]:
     """Measures reads from another datacenter, through two Envoys."""
-    alone = Row("KV GET through two Envoys, 1 connection (by the median), 1/s", 1)
-    together = Row("KV GET through two Envoys, 16 connections, 1/s", 1.2)
+    alone = Row("KV GET through two Envoys, 1 connection (by the median), 1/s")
+    together = Row("KV GET through two Envoys, 16 connections, 1/s")
     with ExitStack() as stack:
         worlds = {}
         for name, software in (("ours", Software.PROCONSUL), ("consul", Software.CONSUL)):
@@ -145,24 +141,16 @@ COMPARISONS = {
 PARTS = [*COMPARISONS, "growth"]
 
 
-def rewrite(section: str, text: str) -> None:
-    """Replaces what stands between `<!-- section -->` and `<!-- end -->` in the page."""
-    before, opening, rest = PAGE.read_text().partition(f"<!-- {section} -->\n")
-    _, closing, after = rest.partition("<!-- end -->")
-    PAGE.write_text(f"{before}{opening}{text.strip()}\n{closing}{after}")
-
-
-def measure(part: str, options: argparse.Namespace) -> tuple[str, dict[Path, str]]:
-    """Runs one part. Returns its table, and its plots by their path."""
+def measure(part: str, options: argparse.Namespace) -> str:
+    """Runs one part, and returns its table in Markdown."""
     if part == "growth":
-        series = growth.measure()
-        return growth.markdown(series), {PLOT: plot.svg(series)}
+        return growth.markdown(growth.measure())
     titles = {program.name: program.title() for program in beside.programs(options)}
     rows = []
     for row in COMPARISONS[part](options):
         print(f"{row.work}: {row.cells('ours')[0]}", file=sys.stderr)
         rows.append(row)
-    return markdown(rows, titles), {CHART: chart.svg(rows, titles)} if part == "production" else {}
+    return markdown(rows, titles)
 
 
 def main() -> None:
@@ -175,9 +163,6 @@ def main() -> None:
         "--warm-up", type=int, default=7, help="repetitions of each read before it is measured"
     )
     parser.add_argument("--network", default="127.58", help="the first half of all addresses")
-    parser.add_argument(
-        "--output", type=Path, help="write tables and plots here, and not into docs"
-    )
     options = parser.parse_args()
     if {"production", "servers"} & {*options.parts} and not shutil.which("wrk"):
         raise SystemExit("bench: wrk is missing; as root, run: apt-get install wrk")
@@ -189,18 +174,8 @@ def main() -> None:
             raise SystemExit(f"bench: {error}; {remedy}") from None
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    is_full = options.rounds >= 3 and not (options.only or options.base or options.alone)
     for part in options.parts:
-        table, plots = measure(part, options)
-        print(table, flush=True)
-        if options.output:
-            options.output.mkdir(parents=True, exist_ok=True)
-            for path, content in {Path(f"{part}.md"): table, **plots}.items():
-                (options.output / path.name).write_text(content)
-        elif is_full:
-            rewrite(part, table)
-            for path, svg in plots.items():
-                path.write_text(svg)
+        print(measure(part, options), flush=True)
 
 
 if __name__ == "__main__":

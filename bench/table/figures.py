@@ -13,10 +13,7 @@ class Row:
 
     work: str
     """What was done. It ends with the unit."""
-    goal: float | None = None
-    """The ratio to the program `goal_of` that we aim for."""
     less_is_better: bool = False
-    goal_of: str = "consul"
     rounds: dict[str, list[float]] = field(default_factory=dict)
     """By the name of the program. All lists have the same length once a round is over."""
 
@@ -35,22 +32,14 @@ class Row:
             return ["", ""]
         return [_number(statistics.median(self.rounds[program])), _number(self.ratio(program))]
 
-    def verdict(self) -> str:
-        """Says whether the goal is reached."""
-        if self.goal is None or self.goal_of not in self.rounds:
-            return ""
-        return (
-            f"{self.goal:.3g}: {'met' if self.ratio(self.goal_of) >= self.goal else '**missed**'}"
-        )
-
 
 def markdown(rows: Sequence[Row], titles: Mapping[str, str]) -> str:
     """Returns a table whose columns line up in a terminal, too. `titles` is by the name of the program."""
     ours, *others = titles
-    lines = [["Work", titles[ours], *(c for n in others for c in (titles[n], "Ratio")), "Goal"]]
+    lines = [["Work", titles[ours], *(c for n in others for c in (titles[n], "Ratio"))]]
     for row in rows:
         compared = (cell for name in others for cell in row.cells(name))
-        lines.append([row.work, row.cells(ours)[0], *compared, row.verdict()])
+        lines.append([row.work, row.cells(ours)[0], *compared])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
     return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)

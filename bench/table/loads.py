@@ -1,4 +1,4 @@
-"""The loads that three servers get, each with its goal. Most are sent by `wrk`."""
+"""The loads that three servers get. Most are sent by `wrk`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,6 @@ class Load:
     """Requests on kept-alive connections, each of which has one request in flight."""
 
     work: str
-    goal: float | None
     path: str = "/v1/kv/k0"
     connections: int = 32
     script: str = ""
@@ -80,28 +79,28 @@ def run_script(
 
 HEALTH = "/v1/health/service/web"
 LOADS = (
-    Load("KV GET, 1 connection (cached)", 2, connections=1),
-    Load("KV GET (cached)", 3, shows_p99=True),
-    Load("KV GET at a follower (revalidated)", 1.2, at_follower=True),
-    Load("KV GET at a follower, `stale` (cached)", 3, "/v1/kv/k0?stale", at_follower=True),
-    Load("KV GET at a follower, `consistent` (revalidated)", 1.2, "/v1/kv/k0?consistent", at_follower=True),
-    Load("KV GET of 10,000 keys (cached)", 2, script=MANY_KEYS % (0, KEYS), warm_up_s=5),
-    Load("KV GET of 10,000 keys with 5% writes (cached)", 1.5, script=MANY_KEYS % (20, KEYS)),
-    Load("KV GET of 10,000 keys at a follower (revalidated)", None, script=MANY_KEYS % (0, KEYS),
+    Load("KV GET, 1 connection (cached)", connections=1),
+    Load("KV GET (cached)", shows_p99=True),
+    Load("KV GET at a follower (revalidated)", at_follower=True),
+    Load("KV GET at a follower, `stale` (cached)", "/v1/kv/k0?stale", at_follower=True),
+    Load("KV GET at a follower, `consistent` (revalidated)", "/v1/kv/k0?consistent", at_follower=True),
+    Load("KV GET of 10,000 keys (cached)", script=MANY_KEYS % (0, KEYS), warm_up_s=5),
+    Load("KV GET of 10,000 keys with 5% writes (cached)", script=MANY_KEYS % (20, KEYS)),
+    Load("KV GET of 10,000 keys at a follower (revalidated)", script=MANY_KEYS % (0, KEYS),
          at_follower=True),
-    Load("health of 10 instances (cached)", 3, f"{HEALTH}10"),
-    Load("health of 200 instances (cached)", 40, f"{HEALTH}200", shows_p99=True),
-    Load("health of 1,000 instances (cached)", 100, f"{HEALTH}1000"),
-    Load("health of 200 at a follower, `passing`, `stale` (cached)", 40, f"{HEALTH}200?passing&stale",
+    Load("health of 10 instances (cached)", f"{HEALTH}10"),
+    Load("health of 200 instances (cached)", f"{HEALTH}200", shows_p99=True),
+    Load("health of 1,000 instances (cached)", f"{HEALTH}1000"),
+    Load("health of 200 at a follower, `passing`, `stale` (cached)", f"{HEALTH}200?passing&stale",
          at_follower=True),
-    Load("list of services (cached)", 5, "/v1/catalog/services", shows_p99=True),
-    Load("list of 1,000 nodes (cached)", 5, "/v1/catalog/nodes"),
-    Load("KV PUT, 1 connection", 1.3, connections=1, script=PUT),
-    Load("KV PUT", 2, script=PUT, shows_p99=True),
-    Load("KV PUT, 128 connections", 2, connections=128, script=PUT),
-    Load("KV PUT at a follower", 1.5, script=PUT, at_follower=True, shows_p99=True),
-    Load("registrations", None, script=REGISTER, shows_p99=True),
-    Load("registrations at a follower", None, script=REGISTER, at_follower=True, shows_p99=True),
+    Load("list of services (cached)", "/v1/catalog/services", shows_p99=True),
+    Load("list of 1,000 nodes (cached)", "/v1/catalog/nodes"),
+    Load("KV PUT, 1 connection", connections=1, script=PUT),
+    Load("KV PUT", script=PUT, shows_p99=True),
+    Load("KV PUT, 128 connections", connections=128, script=PUT),
+    Load("KV PUT at a follower", script=PUT, at_follower=True, shows_p99=True),
+    Load("registrations", script=REGISTER, shows_p99=True),
+    Load("registrations at a follower", script=REGISTER, at_follower=True, shows_p99=True),
 )  # fmt: skip
 
 

@@ -46,14 +46,12 @@ class Load:
     """A row of requests a second."""
 
     work: str
-    goal: float | None
     run: Callable[[Datacenter, int], float]
     """Loads the datacenter for so many seconds, and returns the rate."""
     distinct: int = 0
     """The number of different requests that no earlier load has sent."""
     cold_work: str = ""
     """If set, the first second of the load is a row of its own."""
-    goal_of: str = "consul"
 
 
 def _at_client(script: str, connections: int, agents: Datacenter, seconds: int) -> float:
@@ -91,15 +89,15 @@ _CACHED = replace(_HEALTH, path=f"{_HEALTH.path}?cached")
 _KEY = Reads("/v1/kv/k%d", KEYS, change_key)
 _CONSISTENT = replace(_KEY, path=f"{_KEY.path}?consistent", at_leader=True)
 LOADS = (
-    Load("health", 3, _HEALTH, SERVICES, goal_of="current"),
-    Load("health with `?cached`", 2, _CACHED, SERVICES, goal_of="current"),
-    Load("KV GET", 1.3, _KEY, KEYS, "KV GET, first second", goal_of="current"),
-    Load("KV GET, 1 connection", 0.7, replace(_KEY, connections=1)),
-    Load("KV GET at the leader, `consistent`", 1.2, _CONSISTENT, KEYS),
-    Load("DNS with `use_cache`, 16 in flight", None, _dns, SERVICES),
-    Load("KV PUT, 1 connection", 1, partial(_at_client, RANDOM_WRITES, 1)),
-    Load("KV PUT", 1.3, partial(_at_client, RANDOM_WRITES, 32)),
-    Load("KV PUT at the leader, 128 connections", 1.2, partial(_at_leader, RANDOM_WRITES, 128)),
+    Load("health", _HEALTH, SERVICES, "health, first second"),
+    Load("health with `?cached`", _CACHED, SERVICES),
+    Load("KV GET", _KEY, KEYS, "KV GET, first second"),
+    Load("KV GET, 1 connection", replace(_KEY, connections=1)),
+    Load("KV GET at the leader, `consistent`", _CONSISTENT, KEYS),
+    Load("DNS with `use_cache`, 16 in flight", _dns, SERVICES),
+    Load("KV PUT, 1 connection", partial(_at_client, RANDOM_WRITES, 1)),
+    Load("KV PUT", partial(_at_client, RANDOM_WRITES, 32)),
+    Load("KV PUT at the leader, 128 connections", partial(_at_leader, RANDOM_WRITES, 128)),
 )
 
 
@@ -110,25 +108,24 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             program.name: stack.enter_context(datacenter(program, f"{options.network}.{number}"))
             for number, program in enumerate(beside.programs(options), 1)
         }
-        ours = [program.name for program in beside.programs(options) if program.source]
-        for name in ours:  # Consul caches no keys, so only its services need a warm-up
-            uvloop.run(fill_caches(running[name]))
+        for program in beside.programs(options):
+            if program.source:  # Consul does not cache these reads.
+                uvloop.run(fill_caches(running[program.name]))
         turns = beside.turns(running, options.rounds)
         for load in LOADS:
             if re.search(options.only, load.work):
                 cold = Row(f"{load.cold_work}, 1/s")
                 for name, agents in running.items():
                     cold.add(name, sent := load.run(agents, 1))
-                    distinct = load.distinct if name in ours else min(load.distinct, SERVICES)
-                    while sent < options.warm_up * distinct:
+                    while sent < options.warm_up * load.distinct:
                         sent += 2 * load.run(agents, 2)
-                row = Row(f"{load.work}, 1/s", load.goal, goal_of=load.goal_of)
+                row = Row(f"{load.work}, 1/s")
                 for name, agents in turns:
                     row.add(name, _rate(name, load, agents, options.seconds))
                 yield from (row, cold) if load.cold_work else (row,)
         if re.search(options.only, WATCHES):
-            delay = Row(f"{WATCHES}: median delay, ms", 2.8, less_is_better=True)
-            cpu = Row(f"{WATCHES}: CPU, ms/s", 1.5, less_is_better=True)
+            delay = Row(f"{WATCHES}: median delay, ms", less_is_better=True)
+            cpu = Row(f"{WATCHES}: CPU, ms/s", less_is_better=True)
             for name, agents in turns:
                 delay_ms, cpu_ms, missed = uvloop.run(_watch_all(agents, 2 * options.seconds))
                 print(f"  {name}: {delay_ms:.1f} ms, {missed} changes missed", file=sys.stderr)
@@ -137,7 +134,7 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
                 delay.add(name, delay_ms)
                 cpu.add(name, cpu_ms)
             yield from (delay, cpu)
-        memory = Row("memory of all four agents after that, MiB", 2, less_is_better=True)
+        memory = Row("memory of all four agents after that, MiB", less_is_better=True)
         for name, agents in running.items():
             memory.add(name, sum(agent.memory_mib() for agent in agents.agents))
         yield memory

@@ -87,12 +87,18 @@ def _other_systems() -> Iterator[Part]:
 
 
 def _benchmarks() -> Iterator[Part]:
-    yield Part("hold", "hold", is_timed=True)
+    """Each compares with at most one Consul. `--consul=` leaves out 1.8.7."""
+    yield Part("hold", "hold ARGS=--alone", is_timed=True)
     for table in TABLES:
-        arguments = f"bench ARGS='--parts {table} --output $(RELEASE_RUN)'"
-        yield Part(f"bench/{table}", arguments, inputs=CONSUL, is_timed=True)
-    for name in ("large", "calls"):
-        yield Part(f"bench/{name}", f"bench-{name}", inputs=CONSUL, is_timed=True)
+        if table in ("federation", "growth"):  # These do not run a later Consul.
+            yield Part(f"bench/{table}", f"bench ARGS='--parts {table}'", is_timed=True)
+        else:
+            arguments = f"bench ARGS='--parts {table} --consul='"
+            yield Part(f"bench/{table}", arguments, inputs=CONSUL, is_timed=True)
+    yield Part("bench/large", "bench-large ARGS=--consul=", inputs=CONSUL, is_timed=True)
+    yield Part("bench/calls", "bench-calls", inputs=CONSUL, is_timed=True)
+    for name in ("clients", "pods"):
+        yield Part(f"sizing/{name}", f"sizing-{name}", is_timed=True)
 
 
 def _files(pattern: str) -> list[str]:

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from scripts.release_check import performance
 from scripts.release_check.parts import ROOT, Part, all_parts
-from scripts.release_check.results import Verdict, verdict_of
+from scripts.release_check.results import PartRun, Verdict, verdict_of
 from scripts.release_check.runner import ReleaseCheck
 from tests.unit.test_make_targets import pytest_calls
 
@@ -122,3 +123,35 @@ def test_the_parts_have_each_command_and_file_of_the_long_targets_once() -> None
         "**/soak_*.py",
     ):
         assert {files[str(path.relative_to(ROOT))] for path in ROOT.glob(f"tests/{pattern}")} == {1}
+
+
+def performance_page(results: Path, *runs: tuple[Verdict, dict[str, str]]) -> str:
+    for number, (verdict, conditions) in enumerate(runs, 1):
+        directory = results / f"bench/a/{number:03}"
+        directory.mkdir(parents=True)
+        (directory / "log").write_text(f"progress\n| run {number} |\n")
+        PartRun(directory, f"c{number}", 0, conditions, verdict=verdict).save()
+    return performance.fill("<!-- bench/a -->\n| stale |\n<!-- end -->", results, "2 cores")
+
+
+def test_the_performance_page_has_the_last_quiet_table_and_a_later_failure(tmp_path: Path) -> None:
+    quiet = (Verdict.PASSED, {"Consul": "v1.16.4"})
+    busy = (Verdict.PASSED, {"machine": "busy"})
+    page = performance_page(tmp_path, quiet, quiet, (Verdict.FAILED, {}), busy)
+    assert page.split("\n\n")[1:-1] == [
+        "| run 2 |",
+        "*`bench/a`: commit c2, 1970-01-01, Consul v1.16.4. 2 cores.*",
+        "**The last run of `bench/a` failed, on commit c3.**",
+    ]
+
+
+def test_the_performance_page_drops_a_table_without_a_result(tmp_path: Path) -> None:
+    page = performance_page(tmp_path, (Verdict.UNFINISHED, {}))
+    assert page.split("\n\n")[1:-1] == ["*`bench/a` has not been measured for this release.*"]
+
+
+@pytest.mark.slow
+def test_the_performance_page_has_a_section_for_each_benchmark() -> None:
+    groups = ("bench/", "sizing/", "hold", "endurance")
+    benchmarks = [part.name for part in all_parts() if part.name.startswith(groups)]
+    assert sorted(performance.SECTION.findall(performance.PAGE.read_text())) == sorted(benchmarks)
