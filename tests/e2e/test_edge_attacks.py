@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
-from tests.support.edge_routes import bearer, provider, rule, token_of
+from tests.support.edge_routes import bearer, provider, rule, token_of, with_method
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 UPGRADE = "Connection: upgrade\r\nUpgrade: "
@@ -25,6 +25,7 @@ def edge(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[E
         for name in "pq":
             edge.configure("jwt-provider", name, **provider(name))
         protected = [rule(path, JWT=token_of("p")) for path in ("/admin", "/v1/a:b")]
+        protected.append(with_method("GET", rule("/report", match="exact", JWT=token_of("p"))))
         edge.route("site", Hostnames=["a.test"], Rules=[rule("/"), *protected])
         certificates = (edge.certificate(name, f"{name}.test") for name in "abc")
         edge.listen(listener("http", HTTP_PORT), listener("https", HTTPS_PORT, *certificates))
@@ -43,10 +44,11 @@ def test_no_spelling_of_a_protected_path_takes_the_open_rule(edge: EdgeSite) -> 
         "/ADMIN", "/Admin/x?y", "/admin;x", "/admin;/y", "/ADMIN/\xff", "/admin;\xff", "/v1;x/a:b",
         "/v1/a%3Ab", "/x/..;/admin", "/x/%2e%2E;y/admin", "/\xff/..;/admin", "/.;/admin",
         "/;x/admin", "http://a.test/admin", "http://A.test.:1/admin", "https://a.test/",
-        "/.well-known/acme-challenge/../../admin", "/admin%00",
+        "/.well-known/acme-challenge/../../admin", "/admin%00", "/report/", "/report//?x",
     )  # fmt: skip
     assert [target for target in targets if status_of(edge, f"GET {target}") < 400] == []
-    for target in ("/ADMINS", "/cart;id=1", "/;id=1", "/?next=/..;/"):
+    assert status_of(edge, "HEAD /report") == 404
+    for target in ("/ADMINS", "/report/x", "/cart;id=1", "/;id=1", "/?next=/..;/"):
         assert status_of(edge, f"GET {target}") == 200, target
 
 

@@ -47,6 +47,10 @@ def rule(path: str, service: str = "a", match: str = "prefix", **filters: Any) -
     }
 
 
+def with_method(method: str, plain: Json) -> Json:
+    return plain | {"Matches": [match | {"Method": method} for match in plain["Matches"]]}
+
+
 def token_of(*providers: str, **claims: str) -> Json:
     verified = [{"Path": [name], "Value": value} for name, value in claims.items()]
     return {"Providers": [{"Name": name, "VerifyClaims": verified} for name in providers]}

@@ -21,7 +21,16 @@ from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge import routes
 from proconsul.mesh.envoy.http import RBAC_FILTER
 from proconsul.mesh.envoy.jwt import JWT_FILTER
-from tests.support.edge_routes import Json, bind, gateway, provider, route, rule, token_of
+from tests.support.edge_routes import (
+    Json,
+    bind,
+    gateway,
+    provider,
+    route,
+    rule,
+    token_of,
+    with_method,
+)
 
 
 def translate(*entries: Json) -> list[Route]:
@@ -174,6 +183,38 @@ def test_other_spellings_of_a_protected_path_are_refused_unless_a_rule_names_the
     paths = ("/ADMIN", "/admin;x/y", "/admin", "/Admin", "/admin/open", "/admins")
     found = {path: find_candidate(table, EdgeRequest("a.test", path)) for path in paths}
     assert {path for path, row in found.items() if not row or row.is_lookalike} == set(paths[:2])
+
+
+def is_lookalike(path: str, method: str, *rules: Json) -> bool:
+    table = with_lookalikes(route_table(bind(route("r", *rules))[0]))
+    found = find_candidate(table, EdgeRequest("a.test", path, method))
+    assert found
+    return found.is_lookalike
+
+
+@pytest.mark.parametrize("wider", ["/", "/admin"])
+@pytest.mark.parametrize(
+    ("path", "alias"), [("/admin", "/admin/"), ("/admin", "/admin/;x"), ("/admin/", "/admin")]
+)
+def test_a_trailing_slash_does_not_open_an_exact_path(path: str, alias: str, wider: str) -> None:
+    rules = rule(path, match="exact", JWT=token_of("p")), rule(wider)
+    assert is_lookalike(alias, "GET", *rules)
+    assert not is_lookalike(path, "GET", *rules)
+    assert not is_lookalike("/admin/x", "GET", *rules)
+    assert not is_lookalike(alias, "GET", *rules, rule(alias, match="exact"))
+
+
+@pytest.mark.parametrize("kind", ["exact", "prefix", "regex"])
+@pytest.mark.parametrize("path", ["/", "/admin"])
+def test_head_does_not_open_a_protected_get(kind: str, path: str) -> None:
+    protected = with_method("GET", rule(path, match=kind, JWT=token_of("p")))
+    same_path = rule(path, match=kind)
+    for wider in (rule("/"), same_path):
+        assert is_lookalike(path, "HEAD", protected, wider)
+        assert not is_lookalike(path, "GET", protected, wider)
+        assert not is_lookalike(path, "POST", protected, wider)
+        assert not is_lookalike(path, "HEAD", protected, wider, with_method("HEAD", same_path))
+    assert not is_lookalike(path, "HEAD", protected, rule("/", "b"))
 
 
 def test_a_large_router_fails_only_its_own_backend(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -43,7 +43,7 @@ class Candidate:
     match: HTTPMatch
     """It always has a path, and a prefix has no trailing slash. No name occurs twice in a list."""
     is_lookalike: bool = False
-    """True if it only refuses other spellings of the rule's path. See `protection`."""
+    """True if it only refuses aliases of the rule's path or method. See `protection`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import structs
 
-from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch
+from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import (
     ChainEntries,
@@ -142,8 +142,8 @@ def describe_block(
 def with_lookalikes(table: RouteTable) -> RouteTable:
     """Returns the table with candidates that refuse `/ADMIN` and `/admin;x` if `/admin` needs a token.
 
-    Many applications take these for the same path. Such a candidate precedes the first wider rule that
-    leads to the same service without that token.
+    Many applications take these for the same path, ignore a trailing slash, and handle HEAD as GET.
+    Such a candidate precedes the first wider rule that leads to the same service without that token.
     """
     return {domain: list(_insert_lookalikes(rows)) for domain, rows in table.items()}
 
@@ -152,32 +152,52 @@ def _insert_lookalikes(candidates: Iterable[Candidate]) -> Iterator[Candidate]:
     waiting: dict[str, dict[str, list[Candidate]]] = {}  # by service and token
     for candidate in candidates:
         token = _token_of(candidate)
-        path = candidate.match.path
         for service in sorted(_services_of(candidate)):
             by_token = waiting.setdefault(service, {})
             for needed, rows in by_token.items():
                 if needed != token:
-                    yield from (_lookalike(row) for row in rows if _is_wider(path, row))
-                    rows[:] = (row for row in rows if not _is_wider(path, row))
-            if token and path.match != "regex" and 1 < len(path.value) <= _PATH_CHARS_MAX:
+                    for row in rows:
+                        if _is_wider(candidate.match, row.match.path):
+                            yield from _lookalikes(row)
+                    rows[:] = (
+                        row for row in rows if not _is_wider(candidate.match, row.match.path)
+                    )
+            if token:
                 by_token.setdefault(token, []).append(candidate)
         yield candidate
 
 
-def _is_wider(path: HTTPPathMatch, protected: Candidate) -> bool:
-    return path.match == "regex" or (
-        path.match == "prefix"
-        and protected.match.path.value.lower().startswith(f"{path.value.lower()}/")
+def _is_wider(match: HTTPMatch, protected: HTTPPathMatch) -> bool:
+    """Returns True if the match may take an alias of a protected request without naming that alias."""
+    path = match.path
+    if path == protected:
+        return not match.method
+    if path.match != "prefix":
+        return path.match == "regex"
+    return (
+        protected.match == "regex"
+        or protected.value == path.value
+        or protected.value.lower().startswith(f"{path.value.lower()}/")
     )
 
 
-def _lookalike(protected: Candidate) -> Candidate:
-    path = protected.match.path
-    segments = ("".join(map(_spellings, part)) for part in path.value.split("/")[1:])
+def _lookalikes(protected: Candidate) -> Iterator[Candidate]:
+    own = protected.match
+    path = _with_all_spellings(own.path)
+    for method in ("GET", "HEAD") if own.method == "GET" else (own.method,):
+        match = structs.replace(own, path=path, method=method)
+        if match != own:
+            yield replace(protected, match=match, is_lookalike=True)
+
+
+def _with_all_spellings(path: HTTPPathMatch) -> HTTPPathMatch:
+    """An expression stays as it is, because its anchors and classes may exclude any addition."""
+    if path.match == "regex" or len(path.value) > _PATH_CHARS_MAX:
+        return path
+    segments = ("".join(map(_spellings, part)) for part in path.value.rstrip("/").split("/")[1:])
     expression = "(?i)" + "".join(f"/{segment}(;[^/]*)?" for segment in segments)
-    expression += "(/.*)?" if path.match == "prefix" else ""
-    match = structs.replace(protected.match, path=HTTPPathMatch("regex", expression))
-    return replace(protected, match=match, is_lookalike=True)
+    expression += "(/.*)?" if path.match == "prefix" else "(/(;[^/]*)?)?"
+    return HTTPPathMatch("regex", expression)
 
 
 def _spellings(character: str) -> str:
