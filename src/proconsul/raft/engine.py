@@ -342,10 +342,8 @@ class Engine:
         core = self.running()
         now = self.now()
         at = core.get_timer()
-        if self.full is not None and not self._leading:
-            return  # a server that cannot store its own vote must not start an election
         if at is not None and now >= at:
-            core.handle_timer(now)
+            core.handle_timer(now, can_persist=self.full is None)
         self.pump()
 
     def done(self, rid: int) -> Callable[[RaftResponse | None], None]:

@@ -205,7 +205,7 @@ class ServerContext:
     def contact(self) -> tuple[bool, int]:
         """Returns whether the state follows a leader, and its age in nanoseconds (0 on the leader)."""
         age_s = self._raft.state_age_s or 0.0
-        # With a full disk, a follower calls no election, and so it never forgets its leader.
+        # A stalled follower still hears its leader, but its state does not follow.
         is_lost = self.stall.reason and age_s > STALL_S
         return self._raft.leader is not None and not is_lost, int(age_s * 1e9)
 

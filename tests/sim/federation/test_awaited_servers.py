@@ -145,8 +145,12 @@ def test_a_follower_with_a_full_disk_gives_up_on_a_dead_leader(federation: Feder
     follower = next(server for server in federation.servers("dc1") if server is not leader)
     follower.is_disk_full = True
     leader.put("/v1/kv/key")
+    for _ in range(30):
+        federation.sleep(0.5)
+        assert follower.get("/v1/status/leader") == f"{leader.address}:8300"
     leader.power_off()
     federation.sleep(15)
+    assert follower.get("/v1/status/leader") == ""
     assert follower.http("GET", "/v1/kv/key").status == 500
     follower.is_disk_full = False
     federation.until(lambda: follower.put("/v1/kv/key"))

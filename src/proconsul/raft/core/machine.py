@@ -435,19 +435,24 @@ class Raft:
         """Returns when the next attempt to be elected begins; None if there is no reason for one."""
         return None if self._installing else self.state.election_at
 
-    def handle_timer(self, now: float) -> None:
-        """Does the work that is due at `get_timer()`."""
+    def handle_timer(self, now: float, *, can_persist: bool = True) -> None:
+        """Does the work that is due at `get_timer()`.
+
+        A server that cannot persist its own vote starts no election, but still forgets a silent leader.
+        """
         if self._leadership is not None:
             self._leadership.tick(now)
             self._settle(now)
             return
+        if not can_persist:
+            self._pre_vote = None
         if self._pre_vote is not None:
             self._pre_vote.tick(now)
         at = self._election_at()
         if at is not None and now >= at:
-            if not self._may_campaign():
+            if not (can_persist and self._may_campaign()):
                 retry_at = now + self.state.config.election_timeout_s
-                self.state.election_at = retry_at if self.abstains() else None
+                self.state.election_at = retry_at if self.abstains() or not can_persist else None
                 self.state.set_leader(None)
                 self._pre_vote = None
             elif self.state.config.pre_vote:
