@@ -162,7 +162,7 @@ def test_datacenters_are_tried_in_the_order_of_the_resolver(services: Services) 
 
 
 def test_no_call_is_lost_when_the_catalog_confirms_a_failover(services: Services) -> None:
-    """Envoy gets new clusters then, and applies them one after the other."""
+    """The catalog calls the dead target critical and healthy in turn, and Envoy must keep it ejected."""
     with dead_instances(services):
         services.are_served_by("spare")
         # 200 calls a second. Twice as many saturate two cores, and Envoy then ejects too late.

@@ -100,38 +100,41 @@ def test_case_multidc_rsa_ca(case: Case) -> None:
     assert case.mesh.primary.get("/v1/connect/ca/roots")["Roots"][0]["PrivateKeyType"] == "rsa"
 
 
-def _fails_over(case: Case, mode: str, *, healthy_before: int, unhealthy_after: int) -> None:
+def _fails_over(case: Case, mode: str) -> None:
+    """Without gateways, both targets share a cluster."""
     case.configure("service-defaults", case.s2, Protocol="http", MeshGateway={"Mode": mode})
     case.configure("service-resolver", case.s2, Failover={"*": {"Datacenters": ["secondary"]}})
     s1 = case.service(case.s1, upstream(case.s2))
     near = case.service(case.s2, instance="near")
     case.are_up(s1, near, case.service(case.s2, datacenter="secondary", instance="far"))
     cluster = f"{case.s2}.default.primary"
+    is_shared = mode == "none"
+    far_cluster = cluster if is_shared else f"failover-target~1~{cluster}"
 
-    def is_counted(instance: str) -> bool:
+    def is_counted(instance: str, name: str) -> bool:
         # Connections cannot be counted, since an early call may have failed over and left one open.
-        requests = rf"^cluster\.{cluster}\..*upstream_rq_total"
+        requests = rf"^cluster\.{name}\..*upstream_rq_total"
         return s1.call(case.s2) == instance and any(s1.admin.stats(requests).values())
 
-    has_endpoints(s1.admin, cluster, healthy_before)
-    becomes(lambda: is_counted("near"), True)
+    has_endpoints(s1.admin, cluster, 2 if is_shared else 1)
+    becomes(lambda: is_counted("near", cluster), True)
     near.envoy.kill()
     becomes(lambda: case.passing(case.s2), [])
-    has_endpoints(s1.admin, cluster, 1, unhealthy_after)
+    has_endpoints(s1.admin, cluster, 1 if is_shared else 0, 1)
     s1.admin.api.post("/reset_counters", None)
-    becomes(lambda: is_counted("far"), True)
+    becomes(lambda: is_counted("far", far_cluster), True)
 
 
 @pytest.mark.parametrize("federation", ["routed"])
 def test_case_cfg_resolver_dc_failover_gateways_none(case: Case, gateways: Gateways) -> None:
-    _fails_over(case, "none", healthy_before=2, unhealthy_after=1)
+    _fails_over(case, "none")
     has_endpoints(gateways["secondary"], f"{case.s2}.default.secondary", 1)
     assert connections(gateways["secondary"], f"{case.s2}.default.secondary") == 0
 
 
 @in_both_worlds
 def test_case_cfg_resolver_dc_failover_gateways_remote(case: Case, gateways: Gateways) -> None:
-    _fails_over(case, "remote", healthy_before=1, unhealthy_after=0)
+    _fails_over(case, "remote")
     assert connections(gateways["secondary"], f"{case.s2}.default.secondary") >= 1
 
 

@@ -146,22 +146,19 @@ def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) ->
         stages = _stages(upstream, node.resolver)
         first = target_cluster(chain, node.resolver.target)
         names = [first, *(f"failover-target~{number}~{first}" for number in range(1, len(stages)))]
-        # As in Consul, the first healthy target gets the usual name. It keeps its own cluster, too, because
-        # Envoy replaces clusters one by one, and calls would find no endpoint in between.
-        best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
+        # A target keeps its cluster while it is critical. Envoy would give another target's endpoints to
+        # the old version of that cluster, which has the wrong server name.
         for number, name in enumerate(names):
-            remaining = stages[number or best :]
             _add_stage(
                 assembly=assembly,
                 name=name,
                 source=source,
                 upstream=upstream,
                 node=node,
-                stages=remaining,
+                stages=stages[number:],
             )
         if (entry := entry_cluster(chain, key)) != first:
-            order = [first, *names[best + 1 :], *names[1 : best + 1]]
-            assembly.add(entry, clusters.aggregate, entry, order)
+            assembly.add(entry, clusters.aggregate, entry, names)
 
 
 def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[list[UpstreamTarget]]:
@@ -196,11 +193,16 @@ def _add_stage(
     resolver = node.resolver or DiscoveryResolver()
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     healthy = [sum(row.healthy for row in target.endpoints or ()) for target in targets]
+    totals = [len(target.endpoints or ()) for target in targets]
+    if has_fallback and not any(healthy):
+        # The cluster gets no calls, so it keeps its settings. A new version would forget its ejections,
+        # and Envoy ejects nothing while it builds one.
+        healthy = totals
     has_choice = has_fallback or sum(healthy) > 1
     used = next((target for target in targets if target.is_healthy), targets[0])
     ejection = default_ejection(
         healthy,
-        sum(len(target.endpoints or ()) for target in targets),
+        sum(totals),
         is_http=upstream.chain.protocol in HTTP_PROTOCOLS,
         is_remote=used.is_remote or bool(used.peer),
         has_fallback=has_fallback,

@@ -51,13 +51,13 @@ def test_the_timeout_of_a_resolver_is_kept() -> None:
     assert clusters(timeout_s=3)[FIRST].connect_timeout.seconds == 3
 
 
-def test_the_first_healthy_target_gets_the_usual_name() -> None:
+def test_each_target_has_a_cluster_with_its_server_name() -> None:
     assert b"at-home" in clusters()[FIRST].transport_socket.typed_config.value
-    assert b"abroad" in clusters(is_healthy=False)[FIRST].transport_socket.typed_config.value
+    assert b"abroad" in clusters()[SECOND].transport_socket.typed_config.value
 
 
-def test_the_cluster_that_carries_calls_stays_when_the_first_target_becomes_critical() -> None:
-    assert clusters(is_healthy=False)[SECOND] == clusters()[SECOND]
+def test_no_cluster_is_replaced_when_the_first_target_becomes_critical() -> None:
+    assert clusters(is_healthy=False) == clusters()
 
 
 def test_targets_without_gateways_share_a_cluster() -> None:
@@ -67,7 +67,6 @@ def test_targets_without_gateways_share_a_cluster() -> None:
 def test_statistics_of_tcp_name_the_target_that_gets_the_connections() -> None:
     failed = clusters(is_healthy=False)
     direct = clusters(is_healthy=False, by_gateway=False)
-    assert clusters()[FIRST].alt_stat_name == ""
-    assert failed[FIRST].alt_stat_name != failed[SECOND].alt_stat_name
-    for cluster in (failed[FIRST], failed[SECOND], direct[FIRST]):
+    assert failed[FIRST].alt_stat_name == ""
+    for cluster in (failed[SECOND], direct[FIRST]):
         assert cluster.alt_stat_name.endswith("~db.default.dc2.internal.t.consul")

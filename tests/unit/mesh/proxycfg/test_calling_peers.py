@@ -127,8 +127,10 @@ async def test_each_failover_target_has_its_own_server_name_roots_and_identities
         cluster.register()
         cluster.peer(bundle("east"))
         found = await cluster.resources()
-    assert verification(decoded(found, Cluster)[LOCAL_DB]) == names_of("west")
-    assert addresses(found, LOCAL_DB) == ["198.51.100.2:8443"]
+    west = f"failover-target~2~{LOCAL_DB}"
+    assert verification(decoded(found, Cluster)[west]) == names_of("west")
+    assert addresses(found, west) == ["198.51.100.2:8443"]
+    assert addresses(found, LOCAL_DB) == addresses(found, f"failover-target~1~{LOCAL_DB}") == []
 
 
 async def test_upstreams_share_the_cluster_of_a_peers_service_only_if_they_call_it_alike() -> None:
