@@ -57,7 +57,8 @@ def _test_all() -> Iterator[Part]:
 
 
 def _soak() -> Iterator[Part]:
-    yield from _by_file(Part("soak", "soak-files"), _files("*/soak_*.py"))
+    for part in _by_file(Part("soak", "soak-files"), _files("*/soak_*.py")):
+        yield replace(part, is_timed=part.name in {"soak/console", "soak/mesh_failover"})
     for folder in ("sim", "interop", "e2e"):
         files = _files(f"{folder}/**/test_*.py")
         marked = [path for path in files if b"mark.soak" in (ROOT / path).read_bytes()]

@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.testing.worlds import World
 from tests.e2e.console_browser import Console, chromium, tab
-from tests.e2e.console_world import register_many, shop
+from tests.e2e.console_world import SERVICES, register_many, shop
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 
@@ -60,7 +60,8 @@ def test_10000_services_scroll_filter_and_change_without_a_pause(
 ) -> None:
     page = console.page
     console.visit("services")
-    console.shows("10,010 services")
+    total = 10_000 + len({*SERVICES, "consul", "mesh-gateway"})
+    console.shows(f"{total:,} services")
     page.get_by_role("searchbox").focus()
     page.mouse.move(700, 500)
     page.context.browser.start_tracing(page=page, categories=TIMELINE)
@@ -70,7 +71,7 @@ def test_10000_services_scroll_filter_and_change_without_a_pause(
     for key in [*"bulk team-17", *["Backspace"] * 12]:
         page.keyboard.press(key, delay=80)
     pause_ms = longest_task_ms(page.context.browser.stop_tracing())
-    console.shows("10,011 services")
+    console.shows(f"{total + 1:,} services")
     print(f"longest pause: {pause_ms:.0f} ms")
     assert pause_ms < 50
 
