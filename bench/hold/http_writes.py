@@ -66,11 +66,13 @@ def _referring_entries(count: int) -> Send:
         made = managed(
             [entry("service-resolver", spoke, Redirect={"Service": "hub"}) for spoke in spokes]
         )
-        protocols = [entry("service-defaults", "hub", Protocol=name) for name in ("http", "grpc")]
-        changed = managed(protocols * 3, 1)
+        # A protocol for the hub alone would be refused, because all services of a chain must agree.
+        for protocol in ("http", "grpc") * 3:
+            change = entry("proxy-defaults", "global", Config={"protocol": protocol})
+            target.cluster.request(*change, host=target.leader)
         managed([("DELETE", f"/v1/config/service-resolver/{spoke}", b"") for spoke in spokes])
-        managed([("DELETE", "/v1/config/service-defaults/hub", b"")], 1)
-        return f"{made}, then {changed}"
+        managed([("DELETE", "/v1/config/proxy-defaults/global", b"")], 1)
+        return made
 
     return send
 
