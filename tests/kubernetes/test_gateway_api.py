@@ -32,6 +32,8 @@ LISTENERS = [
     },
 ]
 GATEWAY = resource("Gateway", "front", VERSION, gatewayClassName="consul", listeners=LISTENERS)
+# consul-k8s 2.0 watches only the gateways with this label.
+GATEWAY["metadata"]["labels"] = {"component": "api-gateway"}
 
 
 def http_route(name: str, prefix: str, backend: str, *filters: Object) -> Object:

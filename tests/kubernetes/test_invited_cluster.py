@@ -73,7 +73,7 @@ def test_the_catalog_is_synced_in_both_directions(release: Release) -> None:
 
 
 def test_a_terminating_gateway_leads_to_a_service_outside_the_mesh(release: Release) -> None:
-    """In a secondary, consul-k8s cannot apply a TerminatingGateway object: it overlooks the role's suffix."""
+    """In a secondary, consul-k8s 1.9 cannot apply a TerminatingGateway: it overlooks the role's suffix."""
     role = release.api().get("/v1/acl/role/name/consul-terminating-gateway-acl-role-dc2")
     release.wait_for_command(f"acl role update -id {role['ID']} -service-identity legacy:dc2")
     entry = dict.fromkeys(("Kind", "Name"), "terminating-gateway")
