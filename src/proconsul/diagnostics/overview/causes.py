@@ -23,6 +23,7 @@ from proconsul.federation.status import blame
 from proconsul.federation.status.reports import HEALTH, Probe
 
 _VIEW = "view"
+_OWN_FINDING = "finding"
 _TITLES = {
     Component.GATEWAY: "The route through a gateway of {} fails",
     Component.SERVERS: "Servers of {} do not answer",
@@ -165,7 +166,9 @@ def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
     if ranked.root and probe.part == HEALTH:
         label = f"{finding.cause.code} in {finding.datacenter}"
         return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=Problem.of(probe))
-    return _Symptom(fault, "", "", state=State.of(finding.severity), problem=Problem.of(probe))
+    return _Symptom(
+        fault, _OWN_FINDING, "", state=State.of(finding.severity), problem=Problem.of(probe)
+    )
 
 
 def _of_members(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
@@ -289,4 +292,13 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
     labels = dict.fromkeys(symptom.label for symptom in symptoms if symptom.label)
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
-    return RootCause(fault, title, state, own[0].problem, list(labels), links)
+    return RootCause(fault, title, state, _most_precise(own), list(labels), links)
+
+
+def _most_precise(symptoms: Sequence[_Symptom]) -> Problem:
+    """Returns the first problem, unless it suspects a gateway that our own probes reach from inside."""
+    first = symptoms[0].problem
+    if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
+        return first
+    ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
+    return next((row for row in ours if row.cause == routes.UNREACHABLE_FROM_OUTSIDE.code), first)

@@ -57,3 +57,13 @@ def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them(
     check = Probe.of_health(routes.GOSSIP_KEY.found())
     found = root_causes("a", "a", [], links, reported={check.finding("c"): check})
     assert [cause.id for cause in found] == ["gossip-key/"]
+
+
+def test_a_gateway_that_works_from_inside_is_not_suspected_of_being_down() -> None:
+    silence = Problem(routes.REMOTE_GATEWAY_UNREACHABLE.code, "Reason.", fault="gateway/a")
+    links = [rows.Link(State.FAILS, silence, "b", "a")]
+    outside = routes.UNREACHABLE_FROM_OUTSIDE.code
+    own = Probe(reachable=False, cause=outside, fault="gateway/a", inbound=True)
+    (found,) = root_causes("a", "a", [], links, reported={own.finding("b"): own})
+    assert found.problem.cause == outside
+    assert found.links == ["b/a"]
