@@ -25,7 +25,10 @@ MARKS = ("slow", "peer", "netns", "alone", "extended", "soak")
 def pytest_calls(goal: str) -> list[list[str]]:
     """Returns the arguments of each run of pytest in `make GOAL`."""
     script = subprocess.check_output(
-        ["make", "--dry-run", *goal.split()], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True
+        ["make", "--dry-run", *shlex.split(goal)],
+        cwd=ROOT,
+        env={"PATH": os.environ["PATH"]},
+        text=True,
     )
     return [shlex.split(call) for call in re.findall("-m pytest (.*)", script.replace("\\\n", ""))]
 
