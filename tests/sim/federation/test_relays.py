@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import permutations
 
 import pytest
 
@@ -67,9 +68,18 @@ def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: F
 def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
     federation: Federation, hub: list[Machine]
 ) -> None:
+    """It waits with reads, because a write on a silent connection takes 12 s to fail, for each pair."""
+
+    def all_can_read() -> bool:
+        return all(
+            source.get(f"/v1/catalog/nodes?dc={target.datacenter}")
+            for source, target in permutations(hub, 2)
+        )
+
     for machine in hub[:2]:
         machine.move_gateway()
-        federation.until(federation.is_connected, 30)
+        federation.until(all_can_read, 30)
+        assert federation.is_connected()
 
 
 @pytest.mark.soak
