@@ -63,6 +63,7 @@ def running(worlds: Worlds) -> Iterator[Site]:
 @pytest.fixture
 def site(running: Site) -> Site:
     running.configure("http", "local", **TO_DC2, RequestTimeout="4s")
+    becomes(lambda: "'timeout': '4s'" in str(running.web.admin.api.get("/config_dump")), True)
     becomes(running.answering, {"a", "b"})
     return running
 
