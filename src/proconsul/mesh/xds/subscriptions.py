@@ -96,6 +96,7 @@ class Subscriptions:
         self._entrances_wait_since = 0.0
         self._in_grace: dict[str, float | None] = {}
         """Clusters that have left the target, with the end of their grace period once that has begun."""
+        self._has_replaced_cluster = False
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
@@ -155,8 +156,10 @@ class Subscriptions:
         first = state is None
         if state is None:
             state = self._types[url] = self._new_state(request)
+            # After a reconnect, a changed cluster may be sent before this request is read.
+            is_outdated = url == ENDPOINT and self._has_replaced_cluster
             for name, version in request.initial_versions.items():
-                state.resume(name, version)
+                state.resume(name, "" if is_outdated else version)
         for name in request.subscribe:
             state.subscribe(name, again=not first)
         for name in request.unsubscribe:
@@ -251,10 +254,11 @@ class Subscriptions:
     def _expect_endpoints_again(self, clusters: list[XdsResource], state: TypeState) -> None:
         """Envoy builds a changed cluster anew, and waits for its endpoints."""
         endpoints = self._types.get(ENDPOINT)
-        if endpoints is None:
-            return
         for cluster in clusters:
-            if cluster.name in state.sent:
+            if cluster.name not in state.sent:
+                continue
+            self._has_replaced_cluster = True
+            if endpoints is not None:
                 endpoints.sent.pop(cluster.name, None)
                 endpoints.is_complete = False
                 self._unsent.add(ENDPOINT)

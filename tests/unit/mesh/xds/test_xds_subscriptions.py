@@ -202,6 +202,15 @@ def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["c"])]
 
 
+def test_a_cluster_that_changes_before_envoy_resumes_its_endpoints_gets_them_again() -> None:
+    subscriptions = Subscriptions()
+    subscriptions.update(target({"a": "2"}, "1", {"a": "1e"}))
+    handle(subscriptions, DeltaRequest(CLUSTER, initial_versions={"a": "1"}))
+    assert names(subscriptions.poll(0)) == [("Cluster", ["a"], [])]
+    handle(subscriptions, DeltaRequest(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
+    assert names(subscriptions.poll(0)) == [("ClusterLoadAssignment", ["a"], [])]
+
+
 def test_reconnect_with_everything_sends_nothing() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1"}, "1"))
