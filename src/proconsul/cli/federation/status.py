@@ -12,7 +12,7 @@ from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, st
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
@@ -112,12 +112,12 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     places = [row.finding.datacenter for row in ranked] + [
         row.datacenter for row in report.datacenters
     ]
-    reasons = [row.finding.reason for row in ranked]
+    roots = {finding.reason: root for finding, root in ranked}
     for row in sorted(report.datacenters, key=lambda row: places.index(row.datacenter)):
         elsewhere = {
             fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
-        yield from () if row.offline else _details(row, elsewhere, reasons)
+        yield from () if row.offline else _details(row, elsewhere, roots)
     if report.peering:
         yield from _peers(report.peering)
     yield from map(_namesake, report.namesakes)
@@ -258,11 +258,15 @@ def _gateways(gateways: Sequence[GatewayRow]) -> str:
     return f"{sum(gateway.reachable for gateway in gateways)} of {len(gateways)} work"
 
 
-def _details(row: DatacenterRow, elsewhere: dict[str, str], order: list[str]) -> Iterator[str]:
-    """Yields the failures of one datacenter. `order` has the reasons of all findings, root causes first.
+def _details(
+    row: DatacenterRow, elsewhere: dict[str, str], roots: dict[str, Finding | None]
+) -> Iterator[str]:
+    """Yields the failures of one datacenter.
 
     `elsewhere` has the faults that are explained under another datacenter, with its name.
+    `roots` maps the reason of each finding to the finding that it follows from. Root causes are first.
     """
+    order = list(roots)
     reasons = {problem.reason for problem in row.problems}
     findings = [finding for finding in row.findings if finding.reason not in reasons]
     failures = [row, *row.problems, *findings, *row.warnings]
@@ -274,6 +278,9 @@ def _details(row: DatacenterRow, elsewhere: dict[str, str], order: list[str]) ->
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
             lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")
+        elif roots.get(failure.reason) and failure.finding().cause is replication.FAILS:
+            # Only the remedy of the root cause helps.
+            lines.append(f"  {failing_part(failure)} fails ({failure.cause}): {failure.reason}")
         else:
             lines += _failure(failure, "  ")
     # A fault that cuts the whole datacenter off is not repeated for each server and gateway.

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from proconsul.cli.federation.status import render
 from proconsul.diagnostics.overview.findings import Freshness, Problem
 from proconsul.diagnostics.overview.matrix import Observation, compose
-from proconsul.domain.diagnosis.causes import handshakes, health, routes, storage
+from proconsul.domain.diagnosis.causes import handshakes, health, replication, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Step, investigate
@@ -113,6 +113,17 @@ def test_a_certificate_is_a_fault_once_it_has_expired(left_s: int, severity: Sev
     status = replace(status_with(HEALTHY), healthy=True).with_certificates((row,), now_s)
     assert [finding.severity for finding in findings_of(status)] == [severity]
     assert status.healthy is not severity.is_fault
+
+
+def test_replication_that_fails_because_of_a_cut_has_no_remedy_of_its_own() -> None:
+    behind = replace(HEALTHY, findings=(Probe.of_health(replication.FAILS.found()),))
+    assert "".join(render(status_with(behind))).count("what to do") == 1
+    for cut in routes.CUTS:
+        primary = DatacenterRow(
+            datacenter="dc1", cause=cut.code, reason="it fails", fault=f"{cut.component}/dc1"
+        )
+        status = replace(status_with(behind), datacenter="dc3", datacenters=(primary, behind))
+        assert "".join(render(status)).count("what to do") == 1, cut.code
 
 
 def test_no_cut_to_the_primary_hides_the_remedy_of_a_locked_out_machine() -> None:
