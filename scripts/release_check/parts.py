@@ -15,6 +15,7 @@ from tests.support.features import features_of
 
 ROOT = Path(__file__).resolve().parents[2]
 CONSUL = {"CONSUL": "CONSUL"}
+_TIMED_SOAKS = {"soak/console", "soak/distance", "soak/mesh_failover", "soak/promotion_under_calls"}
 _MARKED_MODULE = re.compile(rb"(?m)^pytestmark = .*mark\.(alone|soak)\b")
 
 
@@ -58,7 +59,7 @@ def _test_all() -> Iterator[Part]:
 
 def _soak() -> Iterator[Part]:
     for part in _by_file(Part("soak", "soak-files"), _files("*/soak_*.py")):
-        yield replace(part, is_timed=part.name in {"soak/console", "soak/mesh_failover"})
+        yield replace(part, is_timed=part.name in _TIMED_SOAKS)
     for folder in ("sim", "interop", "e2e"):
         files = _files(f"{folder}/**/test_*.py")
         marked = [path for path in files if b"mark.soak" in (ROOT / path).read_bytes()]
