@@ -240,12 +240,17 @@ class Envoy:
         return self._ask(address, marks + added, name, trail)
 
     def _member(self, name: str) -> str:
-        """Returns the first member of an aggregate whose checks do not all fail, or else `name`."""
+        """Returns the first healthy member of an aggregate, or its last. Any other cluster is `name`."""
         kind = self._get(CLUSTER, name).cluster_type
         if not kind.name.endswith(".aggregate"):
             return name
         members = rules.settings(kind).clusters
-        return next(m for m in members if m not in self._checked or self._checked[m].healthy())
+        return next(filter(self._is_healthy, members), members[-1])
+
+    def _is_healthy(self, name: str) -> bool:
+        if name in self._checked:
+            return bool(self._checked[name].healthy())
+        return rules.has_healthy(self._assignment(self._get(CLUSTER, name)))
 
     def _pick(self, name: str, turn: int, attempt: int = 0) -> tuple[Address, int]:
         """Returns an endpoint of a cluster, and the number of PROXY headers that it gets."""

@@ -33,6 +33,11 @@ def address(owner: Any) -> Address:
     return owner.address.socket_address.address, owner.address.socket_address.port_value
 
 
+def has_healthy(assignment: Any) -> bool:
+    rows = (row for group in assignment.endpoints for row in group.lb_endpoints)
+    return any(row.health_status != UNHEALTHY for row in rows)
+
+
 def usable(assignment: Any) -> list[Address]:
     """Returns the healthy endpoints of the first priority that has some, or else all (panic mode)."""
     groups = [group.lb_endpoints for group in assignment.endpoints]
