@@ -96,7 +96,6 @@ class Subscriptions:
         self._entrances_wait_since = 0.0
         self._in_grace: dict[str, float | None] = {}
         """Clusters that have left the target, with the end of their grace period once that has begun."""
-        self._has_replaced_cluster = False
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
@@ -156,10 +155,9 @@ class Subscriptions:
         first = state is None
         if state is None:
             state = self._types[url] = self._new_state(request)
-            # After a reconnect, a changed cluster may be sent before this request is read.
-            is_outdated = url == ENDPOINT and self._has_replaced_cluster
             for name, version in request.initial_versions.items():
-                state.resume(name, "" if is_outdated else version)
+                # A cluster may be warming. It waits for its endpoints even if they have not changed.
+                state.resume(name, "" if url == ENDPOINT else version)
         for name in request.subscribe:
             state.subscribe(name, again=not first)
         for name in request.unsubscribe:
@@ -255,10 +253,7 @@ class Subscriptions:
         """Envoy builds a changed cluster anew, and waits for its endpoints."""
         endpoints = self._types.get(ENDPOINT)
         for cluster in clusters:
-            if cluster.name not in state.sent:
-                continue
-            self._has_replaced_cluster = True
-            if endpoints is not None:
+            if endpoints is not None and cluster.name in state.sent:
                 endpoints.sent.pop(cluster.name, None)
                 endpoints.is_complete = False
                 self._unsent.add(ENDPOINT)

@@ -196,7 +196,7 @@ def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
     first = subscriptions.poll(0)
     assert names(first) == [
         ("Cluster", ["a"], []),
-        ("ClusterLoadAssignment", ["a"], []),
+        ("ClusterLoadAssignment", ["a", "b"], []),
     ]
     ack(subscriptions, *first)
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["c"])]
@@ -211,12 +211,16 @@ def test_a_cluster_that_changes_before_envoy_resumes_its_endpoints_gets_them_aga
     assert names(subscriptions.poll(0)) == [("ClusterLoadAssignment", ["a"], [])]
 
 
-def test_reconnect_with_everything_sends_nothing() -> None:
+def test_reconnect_with_everything_sends_only_endpoints() -> None:
+    """The request is the same if the last stream broke between a changed cluster and its endpoints."""
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1"}, "1"))
     handle(subscriptions, DeltaRequest(CLUSTER, initial_versions={"a": "1"}))
     handle(subscriptions, DeltaRequest(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
     handle(subscriptions, DeltaRequest(LISTENER, initial_versions={"listener": "1"}))
+    responses = subscriptions.poll(0)
+    assert names(responses) == [("ClusterLoadAssignment", ["a"], [])]
+    ack(subscriptions, *responses)
     assert subscriptions.poll(0) == []
 
 
