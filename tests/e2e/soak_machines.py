@@ -23,7 +23,7 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
 ) -> None:
     peers.namespaces()
     page = (ROOT / "docs/how-to/machines.md").read_text(encoding="utf-8")
-    list_all, revoke, new_token = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    list_all, revoke, invite_group, new_token = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     with some_machines(tmp_path, (1, 2, 3, 4), only_gateways((1, 2), (3, 4))) as machines:
         install(machines, packages)
         s1, gw1, t1, web7 = machines
@@ -56,3 +56,5 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
         assert re.search(r"dc2 +web7 +client +revoked", t1.types(list_all))
         assert web7.tries("proconsul catalog nodes", SLOW_S)[1] != 0
         assert "web7" not in t1.types("proconsul catalog nodes; proconsul members")
+
+        s1.types(invite_group)
