@@ -190,14 +190,14 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         await listed(envoy, "server.dc3.consul", False)
         assert await client.request("3") == "alpha:3"
 
-        # The agent restarts: Envoys come back with what they have and need nothing.
+        # The agent restarts: Envoys come back with what they have, and get only their endpoints again.
         port = w.plane.ports[0]
         await w.plane.stop()
         assert await client.request("4") == "alpha:4"
         w.plane = await control_plane(w.source, port)
-        await eventually(lambda: w.plane.streams == 2, "both Envoys are back")
+        await eventually(lambda: w.plane.shared.pushes >= 2, "both Envoys are back")
         await asyncio.sleep(0.2)
-        assert w.plane.shared.pushes == 0
+        assert w.plane.shared.pushes == w.plane.streams == 2
         assert await client.request("5") == "alpha:5"
         w.set(w.dc1(datacenters=(w.remote(), more)))
         await listed(envoy, "server.dc3.consul", True)
