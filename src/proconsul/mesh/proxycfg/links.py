@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.round_trips import INTERVAL_S, slowest_route_ms
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN
+from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN, TUNNEL_ROUND_TRIP_MS_MIN
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
@@ -15,6 +16,14 @@ from proconsul.rpc import methods
 
 UNKNOWN_METHOD_S = 600.0
 """How often servers of Consul, or of an older release, are asked again. They log each request."""
+
+
+@dataclass(frozen=True, slots=True)
+class SidecarRoute:
+    """The properties of a route on which a sidecar's timeouts depend. The default is a direct link."""
+
+    next_hops: tuple[str, ...] = ()
+    round_trip_ms_min: int = 0
 
 
 async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
@@ -31,11 +40,16 @@ async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
     return response.steps_ms or {}
 
 
-async def next_hops(query: ProxyQuery) -> dict[str, tuple[str, ...]]:
-    """Returns the next hops for the datacenters that our gateways may reach through a relay."""
+async def indirect_routes(query: ProxyQuery) -> dict[str, SidecarRoute]:
+    """Returns the routes to the datacenters that our gateways may reach through a tunnel or a relay."""
     query.make_optional()
-    rows = (await fetch.remote_datacenters(query)).values()
-    return {row.name: row.next_hops for row in rows if {*row.next_hops} - {row.name}}
+    routes = {}
+    for row in (await fetch.remote_datacenters(query)).values():
+        if row.tunnelled:
+            routes[row.name] = SidecarRoute(row.next_hops, TUNNEL_ROUND_TRIP_MS_MIN)
+        elif {*row.next_hops} - {row.name}:
+            routes[row.name] = SidecarRoute(row.next_hops, DETOUR_ROUND_TRIP_MS_MIN)
+    return routes
 
 
 async def outbound_only(query: ProxyQuery) -> frozenset[str]:
@@ -47,6 +61,6 @@ async def outbound_only(query: ProxyQuery) -> frozenset[str]:
 
 def sidecar_round_trip_ms(inputs: ProxyInputs, datacenter: str) -> int:
     """Returns the step that a sidecar allows for calls through gateways to another datacenter."""
-    hops = (inputs.get(next_hops) or {}).get(datacenter, ())
-    measured = slowest_route_ms(inputs.get(round_trips_ms) or {}, datacenter, hops)
-    return max(measured, DETOUR_ROUND_TRIP_MS_MIN if hops else 0)
+    route = (inputs.get(indirect_routes) or {}).get(datacenter, SidecarRoute())
+    measured = slowest_route_ms(inputs.get(round_trips_ms) or {}, datacenter, route.next_hops)
+    return max(measured, route.round_trip_ms_min)

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
@@ -17,7 +18,7 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
 from proconsul.mesh.envoy.leases import are_renewed
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
-from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.envoy.tunnel_relay import stand_in_hosts
 from proconsul.mesh.envoy.tunnels import TunnelledGateway
@@ -115,6 +116,27 @@ async def test_a_sidecar_calls_an_outbound_only_site_through_its_own_gateways(mo
         await asyncio.sleep(5)
     assert PRIVATE not in text_of(seen[-1])
     assert "10.0.0.8" in text_of(seen[-1])
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("fields", "timeout_ms"), [({"is_relay": True}, 3000), (AT_RELAY, 5250)])
+async def test_a_handshake_gets_more_time_in_a_tunnel_than_on_a_near_link(
+    fields: dict[str, Any], timeout_ms: int
+) -> None:
+    redirect = from_map(
+        {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
+    )
+    chain = chain_of("db", redirect, mode="local")
+    gateways = [sidecar_row("gateway", host) for host in ("10.0.0.8", "10.0.0.9")]
+    async with running_agent() as agent:
+        agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
+        agent.servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=[sidecar_row("db", PRIVATE)]))
+        agent.servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=gateways))
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**fields))
+        seen = agent.serve(sidecar(TO_DB))
+        await asyncio.sleep(5)
+    (cluster,) = (row for name, row in seen[-1].by_type[CLUSTER].items() if "db." in name)
+    assert Cluster.FromString(cluster.body).connect_timeout.ToMilliseconds() == timeout_ms
 
 
 def test_a_branch_is_verified_only_by_its_own_anchors() -> None:
