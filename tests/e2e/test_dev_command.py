@@ -79,6 +79,14 @@ def test_the_demo_fails_if_a_server_dials_directly(tmp_path: Path) -> None:
     assert re.search(r"router of dc2: .*, [1-9]\d* to anything else", done.stdout)
 
 
+def test_falls_back_to_loopback_if_kernel_settings_are_read_only(tmp_path: Path) -> None:
+    """A container with CAP_SYS_ADMIN can create namespaces, but cannot enable forwarding in them."""
+    peers.namespaces()
+    script = 'mount -o bind,ro /proc/sys /proc/sys && "$@" | head -1'
+    argv = ["unshare", "--mount", "sh", "-c", script, "sh", *_DEV, "-once", "-dir", str(tmp_path)]
+    assert "loopback" in netns.run(argv)
+
+
 def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
     """As `make demo | head -1`."""
     argv = [*_DEV, "-loopback", "-dir", str(tmp_path)]

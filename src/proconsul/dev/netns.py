@@ -43,6 +43,15 @@ def ip_batch(commands: Sequence[str], namespace: str = "") -> None:
     run(["ip", *where, "-batch", "-"], "\n".join(commands) + "\n")
 
 
+def sysctl(namespace: str, *settings: str) -> None:
+    """Applies kernel settings such as `net.ipv4.ip_forward=1` in the namespace."""
+    script = "; ".join(
+        f"echo {value} > /proc/sys/{Path(*key.split('.'))}"
+        for key, value in (setting.split("=") for setting in settings)
+    )
+    run(command(namespace, ["sh", "-c", script]))
+
+
 def check_available() -> None:
     """Raises `WorldError` with the reason if this process cannot use network namespaces."""
     if os.geteuid() != 0:
@@ -55,6 +64,8 @@ def check_available() -> None:
         run(["ip", "netns", "add", name])
         try:
             run(["ip", "netns", "exec", name, "iptables", "-t", "nat", "-S"])
+            # Most containers mount /proc/sys read-only, even if they may create namespaces.
+            sysctl(name, "net.ipv4.ip_forward=1")
         finally:
             run(["ip", "netns", "del", name])
     except WorldError as error:

@@ -10,7 +10,6 @@ import itertools
 import os
 import socket
 from collections.abc import Sequence
-from pathlib import Path
 
 from proconsul.dev import netns, netns_rules
 from proconsul.dev.network import Evidence, HostPorts
@@ -276,7 +275,7 @@ class NetnsNetwork:
             wan = self.wan
             # Delayed packets come from another interface than the route to their source has
             interfaces = ("all", "default", "wan0")
-            self._sysctl(wan, *(f"net.ipv4.conf.{name}.rp_filter=0" for name in interfaces))
+            netns.sysctl(wan, *(f"net.ipv4.conf.{name}.rp_filter=0" for name in interfaces))
             self._emulator = WanEmulator(wan, "wan0")
         return self._emulator
 
@@ -292,7 +291,7 @@ class NetnsNetwork:
             wan,
         )
         # Isolated ports reach each other only through the rules of the WAN, never after a redirect
-        self._sysctl(wan, "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0",
+        netns.sysctl(wan, "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0",
                      "net.ipv4.conf.wan0.send_redirects=0")  # fmt: skip
         netns.run(netns.command(wan, ["iptables-restore"]), netns_rules.wan_rules(reachable))
 
@@ -320,7 +319,7 @@ class NetnsNetwork:
             f"route add {_WAN_ROUTER} dev wan src {addresses[0]}",
             f"route add default via {_WAN_ROUTER} src {addresses[0]}",
         ], router)  # fmt: skip
-        self._sysctl(router, "net.ipv4.ip_forward=1")
+        netns.sysctl(router, "net.ipv4.ip_forward=1")
 
     def _add_host(self, host: Host) -> None:
         name = self._namespace(host.label)
@@ -342,7 +341,7 @@ class NetnsNetwork:
             netns.ip_batch([f"route add {host.wan} via {by}"], self.wan)
         netns.ip_batch([*addresses, "link set eth0 up", default], name)
         # This lets a host move: without it, deleting its first address would delete the others, too
-        self._sysctl(name, "net.ipv4.conf.eth0.promote_secondaries=1")
+        netns.sysctl(name, "net.ipv4.conf.eth0.promote_secondaries=1")
 
     def _test_router(self, router: str, server: Host) -> None:
         """Sends one forbidden packet of each kind, because a counter that cannot rise proves nothing."""
@@ -394,14 +393,6 @@ class NetnsNetwork:
 
     def _name(self, host: Host) -> str:
         return f"{self._prefix}-{host.label}"
-
-    @staticmethod
-    def _sysctl(namespace: str, *settings: str) -> None:
-        script = "; ".join(
-            f"echo {value} > /proc/sys/{Path(*key.split('.'))}"
-            for key, value in (setting.split("=") for setting in settings)
-        )
-        netns.run(netns.command(namespace, ["sh", "-c", script]))
 
     def _router_wan(self, dc_number: int) -> str:
         return f"198.51.100.{self._first_site + dc_number}"
