@@ -145,7 +145,8 @@ soak: setup peers
 	$(MAKE) sim $(if $(filter federation recovery relays branches,$(or $(FEATURE),federation)),histories) fuzz
 
 soak-files: setup peers
-	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist --timeout=300 -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
+	PROCONSUL_QUIET_MACHINE=1 $(if $(CONSUL),PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL)) \
+	  $(PEERS_PYTEST) -p no:xdist --timeout=300 -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
 
 soak-marked: setup peers
 	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist --timeout=300 -m soak tests/sim/federation tests/interop tests/e2e

@@ -59,7 +59,8 @@ def _test_all() -> Iterator[Part]:
 
 def _soak() -> Iterator[Part]:
     for part in _by_file(Part("soak", "soak-files"), _files("*/soak_*.py")):
-        yield replace(part, is_timed=part.name in _TIMED_SOAKS)
+        inputs = CONSUL if part.name == "soak/audit_log" else {}
+        yield replace(part, inputs=inputs, is_timed=part.name in _TIMED_SOAKS)
     for folder in ("sim", "interop", "e2e"):
         files = _files(f"{folder}/**/test_*.py")
         marked = [path for path in files if b"mark.soak" in (ROOT / path).read_bytes()]

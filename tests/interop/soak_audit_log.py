@@ -1,4 +1,7 @@
-"""Concurrent writes through a client of today's Consul and a follower, while the logs' disk is frozen."""
+"""Concurrent writes through a client and a follower, while the logs' disk is frozen.
+
+With `CONSUL=path`, as in the release check, the client is that Consul. Otherwise it is ours.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,8 @@ def test_a_frozen_disk_delays_no_write_and_loses_no_event(tmp_path: Path) -> Non
             audit = {"enabled": True, "sink": {"a": sink}}
             agents.server(OURS, name, bootstrap=not joins, retry_join=joins, acl=ACL, audit=audit)
         leader, follower = agents.all
-        client = agents.client(current(), "client", follower, acl=ACL)
+        program = current() if os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN") else OURS
+        client = agents.client(program, "client", follower, acl=ACL)
         until(lambda: all(agent.put(f"/v1/kv/a?token={ROOT}") for agent in agents.all))
 
         with ExitStack() as frozen, ThreadPoolExecutor(16) as pool:
@@ -75,4 +79,6 @@ def test_a_frozen_disk_delays_no_write_and_loses_no_event(tmp_path: Path) -> Non
     assert from_client == {"a", *map(str, range(2, WRITES, 3))}
     assert find_events(whole, object={"source": "a", "destination": "b", "action": "deny"})
     assert find_events(whole, object={"name": "c", "sources": [{"name": "a", "action": "allow"}]})
-    assert find_events(whole, "denied", auth={"accessor_id": "unknown"}, object={"name": "web"})
+    # Our client sends a blocking query, and Consul's subscribes to a stream.
+    service = {"service_name": "web"} if program == OURS else {"name": "web"}
+    assert find_events(whole, "denied", auth={"accessor_id": "unknown"}, object=service)
