@@ -57,7 +57,7 @@ TRANSFER_PAUSE_S = 5.0
 meantime."""
 
 _REPLICATION = "consul.raft.replication"
-LEADER_PROBE_DELAYS_S = (0.0, 0.02, 0.1)
+LEADER_PROBE_DELAYS_S = (0.0, 0.02, 0.1, 0.5)
 """The pauses before each attempt to connect to the host of a leader that may be gone."""
 
 

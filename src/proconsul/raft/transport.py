@@ -40,7 +40,10 @@ from proconsul.wire.raft import (
 log = logging.getLogger("proconsul.raft")
 
 StreamOpener = Callable[[str, str, float], Awaitable[PushStream]]
-"""`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft."""
+"""`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft.
+
+Without a `server_id`, the caller only tests whether the port is open, so a TCP connection is enough.
+"""
 
 TIMEOUT_S = 10.0
 """The timeout for one request and its response, as in Consul."""

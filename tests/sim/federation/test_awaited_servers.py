@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+from unittest.mock import patch
 
 import pytest
 
 from proconsul.domain.operator.quorum_recovery import REQUEST_FILE
+from proconsul.net.tls import client_handshake
+from proconsul.rpc.client import direct_dialer
 from tests.sim.federation.layouts import (
     one_server,
     only_primary,
@@ -154,3 +157,18 @@ def test_a_follower_with_a_full_disk_gives_up_on_a_dead_leader(federation: Feder
     assert follower.http("GET", "/v1/kv/key").status == 500
     follower.is_disk_full = False
     federation.until(lambda: follower.put("/v1/kv/key"))
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_probing_a_live_leader_costs_it_no_handshake(federation: Federation) -> None:
+    leader = federation.leader("dc1")
+    follower = next(server for server in federation.servers("dc1") if server is not leader)
+    transport = follower.agent.core.server.raft._engine.transport
+    address = f"{leader.address}:8300"
+    federation.sleep(10)
+    with patch.object(direct_dialer, "client_handshake", wraps=client_handshake) as handshake:
+        assert not follower.wait(transport.refuses(address))
+    handshake.assert_not_called()
+    leader.stop("agent")
+    assert follower.wait(transport.refuses(address))

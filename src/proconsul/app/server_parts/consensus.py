@@ -150,6 +150,9 @@ class _RaftPeers:
         datacenter = self._datacenter
         known = next((s for s in self._router.servers(datacenter) if s.id == server_id), None)
         to = Destination(datacenter, "", known.address if known else parse_host_port(address))
+        if not server_id:
+            # Handshakes would delay those by which a live leader reconnects before its lease ends.
+            return await self._direct.connect(to, deadline)
         return await self._direct.dial(to, Purpose.RAFT, deadline)
 
 

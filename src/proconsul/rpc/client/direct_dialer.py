@@ -35,13 +35,17 @@ class DirectDialer:
         self._domain = domain
         self._source = source
 
+    async def connect(self, to: Destination, deadline: float) -> PushStream:
+        """Opens a TCP connection without TLS, and sends nothing. Raises `HopError`."""
+        return await connect_to_server(to, self._source, deadline)
+
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
         """Connects to the server's address. Raises `HopError`, also for WAN gossip, which needs a gateway."""
         if purpose.type_byte is None and not (purpose.is_introduction and self._tls):
             raise HopError(
                 DialStage.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
             )
-        stream = await connect_to_server(to, self._source, deadline)
+        stream = await self.connect(to, deadline)
         try:
             if purpose.type_byte is None:
                 return await self._native_tls(stream, to, purpose.alpn, deadline)
