@@ -91,7 +91,7 @@ class Load:
 async def measure(options: argparse.Namespace, path: Path) -> None:
     """The three measurements."""
 
-    async def nowhere(_id: str, _address: str, _deadline: float) -> PushStream:
+    async def nowhere(_id: str | None, _address: str, _deadline: float) -> PushStream:
         raise OSError("no route")
 
     log = LmdbStore(path)

@@ -132,7 +132,7 @@ class Recorder:
         return replace
 
 
-async def _open(server_id: str, address: str, deadline: float) -> PushStream:
+async def _open(server_id: str | None, address: str, deadline: float) -> PushStream:
     host, _, port = address.rpartition(":")
     stream = await tcp.connect((host, int(port)), deadline)
     await stream.write(b"\x01")

@@ -26,7 +26,7 @@ _SOURCE = ("127.0.0.9", 7946)
 
 
 async def _raft_connection(data: bytes) -> None:
-    async def opened(_id: str, _address: str, _deadline: float) -> Any:
+    async def opened(_id: str | None, _address: str, _deadline: float) -> Any:
         raise StreamError("no way")
 
     def handle(_request: object) -> Any:

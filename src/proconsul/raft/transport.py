@@ -39,10 +39,10 @@ from proconsul.wire.raft import (
 
 log = logging.getLogger("proconsul.raft")
 
-StreamOpener = Callable[[str, str, float], Awaitable[PushStream]]
+StreamOpener = Callable[[str | None, str, float], Awaitable[PushStream]]
 """`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft.
 
-Without a `server_id`, the caller only tests whether the port is open, so a TCP connection is enough.
+If `server_id` is None, the caller only tests whether the port is open, so a TCP connection is enough.
 """
 
 TIMEOUT_S = 10.0
@@ -261,7 +261,7 @@ class Transport:
         """Returns True if the host at `address` refuses the connection, so that no process listens there."""
         loop = asyncio.get_running_loop()
         try:
-            stream = await self._open("", address, loop.time() + REFUSAL_S)
+            stream = await self._open(None, address, loop.time() + REFUSAL_S)
         except (ProconsulError, OSError, TimeoutError) as error:
             cause: BaseException | None = error
             while cause is not None:

@@ -99,12 +99,12 @@ class Member:
         await self.node.aclose()
 
 
-async def _open(server_id: str, address: str, deadline: float) -> PushStream:
+async def _open(server_id: str | None, address: str, deadline: float) -> PushStream:
     host, _, port = address.rpartition(":")
     return await tcp.connect((host, int(port)), deadline)
 
 
-async def nowhere(server_id: str, address: str, deadline: float) -> PushStream:
+async def nowhere(server_id: str | None, address: str, deadline: float) -> PushStream:
     """The way to servers that do not exist."""
     raise OSError("no route")
 

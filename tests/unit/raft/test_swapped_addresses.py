@@ -46,7 +46,9 @@ class _Cluster:
             for seed, name in enumerate(NAMES)
         }  # fmt: skip
 
-    async def _open(self, sender: str, server_id: str, address: str, deadline: float) -> PushStream:
+    async def _open(
+        self, sender: str, server_id: str | None, address: str, deadline: float
+    ) -> PushStream:
         if sender not in self.routes.values() or server_id not in self.routes:
             raise StreamError("no route")
         near, far = memory_pair()

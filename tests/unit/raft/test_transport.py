@@ -80,7 +80,7 @@ async def test_a_call_that_times_out_takes_no_old_connection_next_time() -> None
     server = Transport(_nowhere)
     dialled = 0
 
-    async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
+    async def dial(_id: str | None, _address: str, _deadline: float) -> PushStream:
         nonlocal dialled
         dialled += 1
         ours, theirs = memory_pair()
@@ -192,7 +192,7 @@ async def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
     serving = []
     streams: list[PushStream] = []
 
-    async def dial(_id: str, _address: str, _deadline: float) -> PushStream:
+    async def dial(_id: str | None, _address: str, _deadline: float) -> PushStream:
         ours, theirs = memory_pair()
         streams.append(theirs)
         serving.append(asyncio.create_task(server.serve(theirs, handler)))
@@ -212,7 +212,7 @@ async def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
         await asyncio.gather(*serving)
 
 
-async def _nowhere(_id: str, _address: str, _deadline: float) -> MemoryStream:
+async def _nowhere(_id: str | None, _address: str, _deadline: float) -> MemoryStream:
     raise AssertionError("a server that only serves dials nobody")
 
 
@@ -287,7 +287,7 @@ async def test_entries_leave_in_the_same_step_and_once_encoded(
     monkeypatch.setattr(pipeline, "encode_request", encode)
     far: dict[str, MemoryStream] = {}
 
-    async def dial(_id: str, address: str, _deadline: float) -> PushStream:
+    async def dial(_id: str | None, address: str, _deadline: float) -> PushStream:
         ours, far[address] = memory_pair()
         return ours
 

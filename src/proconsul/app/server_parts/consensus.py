@@ -144,13 +144,13 @@ class _RaftPeers:
         candidates = [server for server in servers if host_port(server.address) == address]
         return not candidates or any(map(may_vote, candidates))
 
-    async def open_stream(self, server_id: str, address: str, deadline: float) -> PushStream:
+    async def open_stream(self, server_id: str | None, address: str, deadline: float) -> PushStream:
         # The router has the verified address. Raft learns it only from a leader, and perhaps nobody can be
         # elected without this very server.
         datacenter = self._datacenter
         known = next((s for s in self._router.servers(datacenter) if s.id == server_id), None)
         to = Destination(datacenter, "", known.address if known else parse_host_port(address))
-        if not server_id:
+        if server_id is None:
             # Handshakes would delay those by which a live leader reconnects before its lease ends.
             return await self._direct.connect(to, deadline)
         return await self._direct.dial(to, Purpose.RAFT, deadline)
