@@ -33,7 +33,7 @@ from proconsul.util.steps import Steps
 Digests: TypeAlias = dict[str, str]
 """Hexadecimal digests by the name of the table."""
 
-DIGEST_VERSION = 2
+DIGEST_VERSION = 3
 """Raise it if the same log can give other digests than before. Different versions are not compared."""
 PLAIN_TABLES = (
     "sessions", "federation_states", "ca_roots", "ca_config", "ca_provider_states", "portable_records",
@@ -198,4 +198,6 @@ def _fields(row: Struct) -> list[object]:
 def _without_zeros(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: kept for key, item in value.items() if (kept := _without_zeros(item))}
-    return list(map(_without_zeros, value)) if isinstance(value, list) else value
+    if isinstance(value, list):  # Go reads nil as a zero item
+        return [_without_zeros(item) or None for item in value]
+    return value

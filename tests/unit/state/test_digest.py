@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
-from proconsul.state.digest import DIGEST_VERSION, PLAIN_TABLES, digest
+from proconsul.state.digest import DIGEST_VERSION, PLAIN_TABLES, Digests, digest
 from proconsul.state.fsm import Fsm
 from proconsul.state.tables import Tables
 from proconsul.util.steps import run_to_completion
@@ -58,7 +58,7 @@ def test_other_digests_for_the_same_log_need_another_version() -> None:
         fsm.apply(index, command)
     assert digests(fsm) == digests(restored(current.STATE))
     both = json.dumps([digests(fsm), digests(old._apply()[0])], sort_keys=True)
-    assert (DIGEST_VERSION, sha256(both.encode()).hexdigest()[:16]) == (2, "fee85c8045e6b9f3")
+    assert (DIGEST_VERSION, sha256(both.encode()).hexdigest()[:16]) == (3, "fee85c8045e6b9f3")
 
 
 def _groups(t: Tables) -> Iterator[dict[Any, Any]]:
@@ -101,6 +101,17 @@ def test_the_order_of_a_map_does_not_count() -> None:
     first.apply(MessageType.REGISTER, Node="n", NodeMeta={"a": "1", "b": "2"})
     second.apply(MessageType.REGISTER, Node="n", NodeMeta={"b": "2", "a": "1"})
     assert digests(first.fsm) == digests(second.fsm)
+
+
+def test_nil_in_a_list_of_a_sidecar_equals_the_zero_that_go_reads() -> None:
+    def digests_with(tags: list[str | None]) -> Digests:
+        gateway = {"Service": {"Connect": {"SidecarService": {"Tags": tags}}}}
+        state = {"Datacenter": "dc2", "MeshGateways": [gateway]}
+        world = World()
+        world.apply(MessageType.FEDERATION_STATE, Op="upsert", State=state)
+        return digests(world.fsm)
+
+    assert digests_with([None, "a"]) == digests_with(["", "a"]) != digests_with(["a"])
 
 
 def test_writes_after_the_checkpoint_do_not_show() -> None:
