@@ -25,7 +25,8 @@ ThreadingHTTPServer((sys.argv[1], 80), Handler).serve_forever()
 END
 python3 application.py 127.0.0.1 &> api.log &
 call() { unshare -m sh -c "mount --bind own/hosts /etc/hosts && curl -sS -m 10 $1"; }"""
-CONTAINER = """unshare -n python3 application.py 0.0.0.0 &> shop.log & container=$!
+CONTAINER = """setpriv --pdeathsig KILL unshare -n python3 application.py 0.0.0.0 &> shop.log &
+container=$!
 while [ /proc/$container/ns/net -ef /proc/self/ns/net ]; do sleep 0.1; done
 inside="nsenter -n -t $container"
 ip link add bridge0 type veth peer name inner netns $container
