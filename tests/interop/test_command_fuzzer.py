@@ -35,7 +35,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
 from proconsul.domain.log.messages import MessageType, encode_command
-from proconsul.domain.requirements import requirements
+from proconsul.domain.requirements import command_requirements
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import _LATER_CAPITALS
@@ -210,7 +210,7 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
         check_command(sample.command, data)
     except WireError:
         return []
-    if is_current and not all(CONSUL_1_16.has(needs) for _, needs in requirements(request)):
+    if is_current and not all(CONSUL_1_16.has(needs) for _, needs in command_requirements(request)):
         return []
     return [bytes((sample.command,)) + data]
 
@@ -251,14 +251,12 @@ def test_every_command_type_that_consul_knows_has_a_sample() -> None:
     }
 
 
-@pytest.mark.timeout(1800 if _SECONDS else 300)
+@pytest.mark.timeout(1800)
 def test_every_value_in_every_field_has_the_same_effect(
     follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tried = set[tuple[object, ...]]()
     fields = [field for fields in _fields(follower.is_current) for field in fields]
-    if follower.is_current and not _SECONDS:
-        fields = fields[::8]  # all of them take minutes
     for field in fields:
         sample = field.sample
         place = (sample.command if len(field.path) < 3 else None, field.path[-3:], field.type)

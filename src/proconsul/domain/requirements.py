@@ -16,13 +16,15 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import GUARDED
 from proconsul.compat.servers import Requirement
-from proconsul.domain.base import decode, encode
+from proconsul.domain.base import decode, encode, is_nil
 from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.federation.tombstones import TOMBSTONES
 from proconsul.domain.fields import Field, declared_fields
+from proconsul.domain.kv.txn import TxnRequest
+from proconsul.domain.mesh.intentions.types import DELETE, IntentionRequest
 from proconsul.domain.system_metadata import (
     ONLY_LISTED_KEYS,
     SystemMetadataEntry,
@@ -50,6 +52,19 @@ def requirements(value: Any) -> list[Requirement]:
     if isinstance(value, FederationStateRequest):
         return guarded_requirements(value)
     return _search(value, _differs_in_consul) + guarded_requirements(value)
+
+
+def command_requirements(request: Any) -> list[Requirement]:
+    """Returns `requirements` for a leader's command, including the intentions that a transaction writes.
+
+    Those are encoded, and only replication proposes them. Raises `WireError` if one is malformed.
+    """
+    found = requirements(request)
+    if isinstance(request, TxnRequest):
+        encoded = (bytes(op.intention) for op in request.ops or () if not is_nil(op.intention))
+        changes = (decode(data, IntentionRequest) for data in encoded)
+        found += requirements([change for change in changes if change.op != DELETE])
+    return found
 
 
 def guarded_requirements(value: Any) -> list[Requirement]:

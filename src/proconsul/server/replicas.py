@@ -13,7 +13,7 @@ from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.entry import DELETE, UPSERT_WITH_STATUS_CAS
-from proconsul.domain.requirements import guarded_needs, requirements
+from proconsul.domain.requirements import command_requirements, guarded_needs
 from proconsul.raft.node import RaftNode
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
@@ -71,7 +71,7 @@ class ReplicaTracker:
 
         Raises `StateError`, which names the server, if one cannot store the command.
         """
-        found = requirements(request)
+        found = command_requirements(request)
         if type_ in COMMAND_NEEDS:
             found.append(COMMAND_NEEDS[type_])
         if not found:

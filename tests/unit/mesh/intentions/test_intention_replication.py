@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.requirements import command_requirements
 from proconsul.mesh.intentions.replication import (
     IntentionReplica,
     Remote,
@@ -90,6 +92,15 @@ def test_a_refused_transaction_is_an_error() -> None:
     with pytest.raises(ProconsulError, match="duplicate intention found"):
         copy(server, twice)
     assert run_to_completion(server.store.intentions.all()).value.all == []
+
+
+def test_a_copied_intention_needs_its_capabilities_but_its_deletion_does_not() -> None:
+    server: Any = Secondary()
+    copy(server, [intention(1, source_datacenter="shop")])
+    copy(server, [])
+    written, deleted = (command_requirements(request) for _, request in server.applied)
+    assert written == [("Intention.SourceDatacenter", Capability.BRANCHES)]
+    assert deleted == []
 
 
 def test_transactions_are_bounded() -> None:
