@@ -76,10 +76,16 @@ def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
     assert lineage_of(new).supersedes(before)
 
     old.power_on()
-    for _ in range(10):
+    # Some writes must arrive between the news of its successor and its shutdown.
+    for _ in range(2000):
+        assert not old.http("PUT", "/v1/kv/lost", b"1")
+        federation.sleep(0.005)
+        if has_set_aside(old):
+            break
+    assert has_set_aside(old)
+    for _ in range(5):
         assert not old.http("PUT", "/v1/kv/lost", b"1")
         federation.sleep(1)
-    assert has_set_aside(old)
 
     federation.heal()
     assert old.converge(f"-via {new.address}")

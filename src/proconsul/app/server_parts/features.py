@@ -71,7 +71,9 @@ class FederationParts:
             unresponsive=self.recorder.silent,
             last_seen=self.recorder.last_seen,
         )
-        self.recovery_gate = RecoveryGate(context, gossip.lan, self.membership_exchange)
+        self.recovery_gate = RecoveryGate(
+            context, consensus.raft, gossip.lan, self.membership_exchange
+        )
         self.startup_gate = StartupGate(
             context, cluster.routes.heard_from_leader, self.membership_exchange.exchanged_at
         )

@@ -5,6 +5,7 @@ reachable only through this datacenter's gateways, which need a server. Those ar
 All other callers see a datacenter without a leader, and keep their cached data.
 
 A leader that has just started also withholds some writes, since its generation may be superseded (ADR 42).
+A superseded leader refuses them until it has stopped.
 A revoked server refuses them for good, because nobody would show it a later generation.
 """
 
@@ -19,6 +20,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import serves_federation
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.generations import superseding
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
@@ -26,6 +29,7 @@ from proconsul.domain.federation.row_maps import lookup
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.gossip.pool import GossipPool
 from proconsul.net.stream import PeerInfo
+from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Method
@@ -71,21 +75,23 @@ class RecoveryGate:
     """Refuses the calls that a server must not serve until its datacenter has recovered."""
 
     def __init__(
-        self, context: ServerContext, lan: GossipPool, exchange: MembershipExchange
+        self, context: ServerContext, raft: RaftNode, lan: GossipPool, exchange: MembershipExchange
     ) -> None:
         self._context = context
+        self._raft = raft
         self._lan = lan
         self._exchange = exchange
         self._awaited: tuple[str, ...] = ()
         self._confirm_until = math.inf
-        self._is_revoked = False
+        self._checked: Membership | None = None
+        """The last record that neither revoked nor superseded this server as the leader."""
 
     def subsystem(self) -> Subsystem:
         """Returns the loops. There are none without the managed CA."""
         if not self._context.config.agent_ca.enabled:
             return Subsystem([])
         routines = {"recovery-copies": self._merge_copies, "recovery-agents": self._find_agents}
-        loops = {"recovery": self._follow_record, "own-revocation": self._follow_revocation}
+        loops = {"recovery": self._follow_record}
         return Subsystem([], leader_routines=routines, loops=loops)
 
     def check(self, method: Method | None, peer: PeerInfo | None) -> None:
@@ -97,13 +103,13 @@ class RecoveryGate:
             self._require_listed(peer)
         is_empty = self._context.is_empty
         name = self._context.datacenter
-        if self._is_revoked and method and method.name in _UNREPEATED:
-            raise NoLeaderError(f"this server is revoked: stop it, and use another one of {name}")
-        if method and method.name in _UNREPEATED and self._may_be_replaced():
-            raise NoLeaderError(
-                f"this server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
-                " another datacenter to confirm that it was not replaced: try again"
-            )
+        if method and method.name in _UNREPEATED:
+            self._refuse_if_replaced()
+            if self._may_be_replaced():
+                raise NoLeaderError(
+                    f"this server of {name} has just started, and waits up to {CONFIRM_S:g} s for"
+                    " another datacenter to confirm that it was not replaced: try again"
+                )
         if not (is_empty or self._awaited) or (method and not method.needs_state):
             return
         if is_empty:
@@ -114,6 +120,31 @@ class RecoveryGate:
                 f"{name} was set up from a snapshot, and waits up to {WAIT_S:g} s for"
                 f" {', '.join(self._awaited)}: start a gateway of {name}, and try again"
             )
+
+    def _refuse_if_replaced(self) -> None:
+        """A background task would be too late: the exchange that brings the news also ends the wait."""
+        record = self._context.membership.current
+        if record is self._checked:
+            return
+        name = self._context.datacenter
+        if self._is_revoked(record):
+            raise NoLeaderError(f"this server is revoked: stop it, and use another one of {name}")
+        if not self._raft.is_leader:
+            return
+        if later := superseding(record, name, self._raft.lineage, self._raft.last_term):
+            raise NoLeaderError(f"{name} was recovered without this server: use {later.node}")
+        self._checked = record
+
+    def _is_revoked(self, record: Membership) -> bool:
+        identity = self._context.config.identity
+        own = identity.datacenter, identity.node_name.lower()
+        rows = lookup(record.machines, by_name, own)
+        was_listed = rows or record.is_pruned_name(*own)
+        return bool(record.is_strict and was_listed) and all(
+            record.revocation(Revoked.MACHINE, machine.enrolment_id)
+            or record.revocation(Revoked.KEY, machine.key_id)
+            for machine in rows
+        )
 
     def _may_be_replaced(self) -> bool:
         """Lost servers that return as a quorum elect a leader, and only others know of their successor."""
@@ -150,21 +181,6 @@ class RecoveryGate:
             found = self._context.store.metadata.get(RECOVERY)
             self._awaited = found.value.awaited if found.value else ()
             await next_change((found.watch,))
-
-    async def _follow_revocation(self) -> None:
-        membership = self._context.membership
-        identity = self._context.config.identity
-        own = identity.datacenter, identity.node_name.lower()
-        while True:
-            record = membership.current
-            rows = lookup(record.machines, by_name, own)
-            was_listed = rows or record.is_pruned_name(*own)
-            self._is_revoked = bool(record.is_strict and was_listed) and all(
-                record.revocation(Revoked.MACHINE, machine.enrolment_id)
-                or record.revocation(Revoked.KEY, machine.key_id)
-                for machine in rows
-            )
-            await membership.next_change(record)
 
     async def _merge_copies(self) -> None:
         if not (recovery := self._context.store.metadata.get(RECOVERY).value):

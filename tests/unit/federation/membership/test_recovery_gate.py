@@ -11,10 +11,11 @@ from unittest import mock
 import pytest
 
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
-from proconsul.domain.federation.membership import Row
-from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
+from proconsul.domain.federation.membership import Membership, Row
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, Generation
 from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.recovery import CONFIRM_S, RecoveryGate
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -28,12 +29,17 @@ pytestmark = pytest.mark.virtual_time
 OWN = machine("s1", "dc1")
 REMOTE = machine("s3")
 WEB = machine("web", "dc1", "client")
+NEW = machine("new", "dc1")
+LINEAGE = Lineage("cluster")
+SUCCESSOR = Generation("dc1", "new", NEW.key_id, LINEAGE.successor("next", 2, 1000))
 
 
 @asynccontextmanager
 async def running_gate(server: Any, *heard: str) -> AsyncIterator[RecoveryGate]:
     """Yields the gate of a server that has exchanged the record with the datacenters `heard`."""
-    gate = RecoveryGate(server, mock.Mock(), mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0)))
+    raft = mock.Mock(is_leader=server.is_leader, lineage=LINEAGE, last_term=2)
+    exchange = mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0))
+    gate = RecoveryGate(server, raft, mock.Mock(), exchange)
     subsystem = gate.subsystem()
     async with TaskScope("gate") as scope:
         for name, run in {**subsystem.loops, **subsystem.leader_routines}.items():
@@ -71,6 +77,17 @@ async def test_a_leader_that_may_be_replaced_accepts_no_write_that_would_be_lost
         assert serves(gate, methods.KVS_APPLY) is at_first
         await asyncio.sleep(CONFIRM_S)
         assert serves(gate, methods.KVS_APPLY) is later
+
+
+@pytest.mark.parametrize("news", [SUCCESSOR, revocation(OWN)], ids=["successor", "revocation"])
+async def test_a_leader_refuses_the_first_write_after_the_news_of_its_replacement(
+    news: Row,
+) -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN, NEW, REMOTE)
+    async with running_gate(server, "dc3") as gate:
+        assert serves(gate, methods.KVS_APPLY)
+        server.membership.learn(Membership.of(news))
+        assert not serves(gate, methods.KVS_APPLY)
 
 
 async def test_only_active_machines_get_the_gossip_keys() -> None:
