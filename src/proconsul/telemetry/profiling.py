@@ -83,7 +83,7 @@ def heap_samples() -> dict[Stack, tuple[int, int]]:
     for value in gc.get_objects():  # without the frozen ones
         kind = type(value)
         counts[kind] += 1
-        sizes[kind] += object.__sizeof__(value)
+        sizes[kind] += sys.getsizeof(value, 0)
     found: dict[Stack, tuple[int, int]] = {}
     for kind, count in counts.items():
         module = str(kind.__module__)  # for some types, this is a descriptor

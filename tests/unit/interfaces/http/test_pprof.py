@@ -90,6 +90,12 @@ def test_memory_is_shown_by_type() -> None:
     assert samples["builtins.dict",][0] > 100
 
 
+async def test_a_coroutine_has_its_true_size_in_the_profile() -> None:
+    response = await send_request(make(enable_debug=True)[0], "GET", "/debug/pprof/heap")
+    count, size = _read(response.body)[1]["builtins.coroutine",]
+    assert 0 < size / count < 10_000
+
+
 async def test_simultaneous_heap_profiles_share_one_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
