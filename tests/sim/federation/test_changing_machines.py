@@ -49,7 +49,7 @@ def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: F
         until_whole(federation)
         federation.until(lambda: web.calls(api, "api"))
         node = t1.get("/v1/catalog/node/app")
-        federation.sleep(5)  # The primary deletes revoked tokens, and then dc2 replicates that.
+        federation.sleep(5)  # Leaders delete the rows of revoked tokens in the background.
         tokens = t1.run("acl token list")
         assert node["Node"]["Meta"]["rack"] == "7"
         for has_role, service, kind in (
