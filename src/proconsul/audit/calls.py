@@ -7,7 +7,7 @@ cannot be bypassed. Calls that a server makes by itself, such as those of replic
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,8 @@ from proconsul.domain.kv.txn import TxnError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
-from proconsul.rpc.admission import Respond, decode_response
+from proconsul.rpc.admission import Admit, Serve, decode_response
+from proconsul.rpc.encoding import Encoded
 from proconsul.rpc.from_branch.quota import BranchQuotas
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
@@ -36,6 +37,12 @@ class _TxnErrors(GoStruct, frozen=True, gc=False):
     """The response to a transaction without its results, which may have megabytes."""
 
     errors: list[TxnError] | None = None
+
+
+async def _decode_forwarded(method: Method, body: bytes) -> Any:
+    if method in (methods.TXN_APPLY, methods.TXN_READ):
+        return decode(body, _TxnErrors)
+    return await decode_response(method, body)
 
 
 class RpcAudit:
@@ -63,44 +70,42 @@ class RpcAudit:
     def note_secrets(self, event: AuditEvent, method: Method, request: Any, response: Any) -> None:
         """Marks a read for the audit log if its response contains tokens' secrets or gossip keys."""
         if secrets := disclosures.disclosed(method, response):
-            event.is_routine = False
-            event.principal = event.principal or self.log.identify(request.token)
-            event.object = objects.of_request(method, request) | event.object | secrets
+            self._note_disclosure(event, method, request, secrets)
+
+    def _note_disclosure(
+        self, event: AuditEvent, method: Method, request: Any, secrets: dict[str, Any]
+    ) -> None:
+        event.is_routine = False
+        event.principal = event.principal or self.log.identify(request.token)
+        event.object = objects.of_request(method, request) | event.object | secrets
 
     async def intercept(
         self,
         method: Method,
         body: bytes,
         peer: PeerInfo,
-        admit: Callable[[Respond], Awaitable[list[bytes]]],
-        respond: Respond,
+        admit: Admit,
+        serve: Serve,
         quotas: BranchQuotas | None = None,
     ) -> list[bytes]:
-        """Returns or raises what `admit(respond)` does, and records the call.
+        """Returns or raises what `admit(serve)` does, and records the call.
 
         The reads and refused calls of a branch are recorded within its `quotas`, and its writes always.
         """
         event = AuditEvent("RPCEvent", time.time_ns(), is_routine=method.is_routine)
         request = None
 
-        async def observe(decoded: Any, encoded: bytes) -> list[bytes]:
+        async def observe(decoded: Any, encoded: bytes) -> Any:
             nonlocal request
             request = decoded
             if not event.is_routine:
                 await self.note_request(event, method, request)
-            return await respond(request, encoded)
+            response = await serve(request, encoded)
+            await self._note_served(event, method, request, response)
+            return response
 
         try:
-            parts = await admit(observe)
-            if not event.is_routine or method.denies_in_response:
-                is_txn = method in (methods.TXN_APPLY, methods.TXN_READ)
-                shape: Any = _TxnErrors if is_txn else method.response
-                with suppress(ProconsulError):  # the response of another server is passed on anyway
-                    self.note_response(event, method, request, decode(b"".join(parts), shape))
-            if disclosures.may_disclose(method, request):
-                response = await decode_response(method, b"".join(parts))
-                self.note_secrets(event, method, request, response)
-            return parts
+            return await admit(observe)
         except BaseException as error:
             event.outcome = outcomes.of_error(error)
             raise
@@ -116,6 +121,24 @@ class RpcAudit:
                 if quotas is not None:
                     event.object["from_branch"] = quotas.branch
                 self.record(event, method.name, peer)
+
+    async def _note_served(
+        self, event: AuditEvent, method: Method, request: Any, response: Any
+    ) -> None:
+        """Adds the outcome and the disclosed secrets. An unreadable response does not fail the call."""
+        has_outcome = not event.is_routine or method.denies_in_response
+        may_disclose = disclosures.may_disclose(method, request)
+        if isinstance(response, Encoded) and (has_outcome or may_disclose):
+            try:
+                response = await _decode_forwarded(method, response.body)
+            except ProconsulError:
+                if may_disclose:  # The server that has made the response records their owners.
+                    self._note_disclosure(event, method, request, {"secrets_forwarded": True})
+                return
+        if has_outcome:
+            self.note_response(event, method, request, response)
+        if may_disclose:
+            self.note_secrets(event, method, request, response)
 
     def _note_undecoded(self, event: AuditEvent, body: bytes) -> None:
         if len(body) <= REQUEST_BYTES_MAX:

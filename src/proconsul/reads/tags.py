@@ -17,8 +17,9 @@ from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.rpc import etag as tags
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dependencies import Dependencies, collecting
+from proconsul.rpc.encoding import Encoded
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, Revalidated, TaggedRead, etag_of
-from proconsul.rpc.forward import Encoded, Forwarder
+from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import Method, QueryT, ResponseT

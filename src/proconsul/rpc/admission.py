@@ -38,6 +38,10 @@ from proconsul.wire.msgpack_depth import count_values, is_shallow
 T = TypeVar("T")
 Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
 """Takes a request and its encoding, and returns the encoded response in parts."""
+Serve: TypeAlias = Callable[[Any, bytes], Awaitable[Any]]
+"""Takes a request and its encoding, and returns the response. That of another server is `Encoded`."""
+Admit: TypeAlias = Callable[[Serve], Awaitable[list[bytes]]]
+"""Decodes one request, passes it to the given function, and returns the encoded response in parts."""
 
 # Larger requests are counted. Reads have a lower threshold, because they may wait for minutes.
 SMALL_READ_BYTES = 512

@@ -95,8 +95,7 @@ class DeltaDecoder:
 
         Raises `WireError` for a wrong delta. The next call then gets a full response.
         """
-        is_partial = bool(getattr(request, "added_since", ""))
-        key = method, is_partial, *(getattr(request, "kinds", None) or ())
+        key = method, *(getattr(request, "kinds", None) or ())
         digest, base = self._bases.get(key, ("", b""))
         body = await send(replace(request, delta_base=digest))
         self._bases.pop(key, None)

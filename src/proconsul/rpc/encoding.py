@@ -21,6 +21,12 @@ CACHED_ROWS_MIN = 17
 """Fewer rows are cheap enough to encode for each caller."""
 
 
+class Encoded(Struct, frozen=True):
+    """The response of another server, which is passed on unchanged. It may be a delta (`rpc.delta`)."""
+
+    body: bytes
+
+
 async def encode_response(encoder: Encoder, response: object) -> list[bytes]:
     """Returns `encode(response)` in chunks. Raises `BusyError`.
 

@@ -27,11 +27,11 @@ from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.federation.server_names import is_server_name
-from proconsul.rpc.admission import Admission, Respond, decode_response
+from proconsul.rpc.admission import Admission, Admit, Serve, decode_response
 from proconsul.rpc.delta import DeltaDecoder, DeltaEncoder
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
-from proconsul.rpc.encoding import CACHE_S, encode_response
+from proconsul.rpc.encoding import CACHE_S, Encoded, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
 from proconsul.rpc.from_branch import rules
@@ -70,18 +70,10 @@ if TYPE_CHECKING:
 
 SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 Interceptor: TypeAlias = Callable[
-    [
-        Method,
-        bytes,
-        "PeerInfo",
-        Callable[[Respond], Awaitable[list[bytes]]],
-        Respond,
-        BranchQuotas | None,
-    ],
-    Awaitable[list[bytes]],
+    [Method, bytes, "PeerInfo", Admit, Serve, BranchQuotas | None], Awaitable[list[bytes]]
 ]
-"""`(method, body, peer, admit, respond, quotas)` observes a call from the network, and returns
-`admit(respond)`. Only the calls of branches have `quotas`."""
+"""`(method, body, peer, admit, serve, quotas)` observes a call from the network, and returns
+`admit(serve)`. Only the calls of branches have `quotas`."""
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
@@ -153,12 +145,6 @@ class ForwardConfig(Struct, frozen=True):
         if self.conns_per_client <= 0:
             return sys.maxsize
         return FORWARDED_QUERIES_MAX * self.conns_per_client // Limits().rpc_max_conns_per_client
-
-
-class Encoded(Struct, frozen=True):
-    """The response of another server, which is passed on unchanged."""
-
-    body: bytes
 
 
 class Forwarder:
@@ -255,7 +241,7 @@ class Forwarder:
         if (quotas := self._branches.sender(name, peer)) is not None:
             return await self._dispatch_for_branch(quotas, name, body, peer)
         endpoint = self._table.find(name)
-        respond = partial(self._respond, endpoint, peer)
+        serve = partial(self._serve_peer, endpoint, peer)
         try:
             if self.gate is not None:
                 self.gate(endpoint.method, peer)
@@ -265,12 +251,18 @@ class Forwarder:
             if self.interceptor is None:
                 raise
             refuse = partial(_refuse, error)  # the audit log records refused peers, too
-            return await self.interceptor(endpoint.method, body, peer, refuse, respond, None)
+            return await self.interceptor(endpoint.method, body, peer, refuse, serve, None)
         self._server.request_limits.admit(endpoint.method, peer.address)
         if self.interceptor is not None:
-            admit = partial(self._admission.admit, endpoint.method, body, peer.address[0])
-            return await self.interceptor(endpoint.method, body, peer, admit, respond, None)
-        return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
+            admit = partial(self._admit, endpoint.method, body, peer)
+            return await self.interceptor(endpoint.method, body, peer, admit, serve, None)
+        return await self._admit(endpoint.method, body, peer, serve)
+
+    def _admit(
+        self, method: Method, body: bytes, peer: PeerInfo, serve: Serve
+    ) -> Awaitable[list[bytes]]:
+        respond = partial(self._respond, method, "", serve)
+        return self._admission.admit(method, body, peer.address[0], respond)
 
     def _dispatch_for_branch(
         self, quotas: BranchQuotas, name: str, body: bytes, peer: PeerInfo
@@ -278,34 +270,43 @@ class Forwarder:
         endpoint = self._table.find(name.partition(BRANCH_SEPARATOR)[0])
         method = endpoint.method
 
-        def respond(request: Any, encoded: bytes) -> Awaitable[list[bytes]]:
+        def serve(request: Any, encoded: bytes) -> Awaitable[Any]:
             if self.gate is not None:
                 self.gate(method, peer)
-            return self._respond(endpoint, peer, request, encoded, quotas.branch)
+            return self._serve_peer(endpoint, peer, request, encoded, quotas.branch)
 
-        admit = partial(self._branches.admit, quotas, method, body)
+        def admit(serve: Serve) -> Awaitable[list[bytes]]:
+            respond = partial(self._respond, method, quotas.branch, serve)
+            return self._branches.admit(quotas, method, body, respond)
+
         if self.interceptor is not None:
-            return self.interceptor(method, body, peer, admit, respond, quotas)
-        return admit(respond)
+            return self.interceptor(method, body, peer, admit, serve, quotas)
+        return admit(serve)
 
     def _require_server(self, peer: PeerInfo) -> None:
         domain = self._config.server_domain
         if domain and not any(is_server_name(name, domain) for name in peer.dns_names):
             raise errors.PermissionDeniedError("this call needs the certificate of a server")
 
-    async def _respond(
+    def _serve_peer(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes, branch: str = ""
-    ) -> list[bytes]:
+    ) -> Awaitable[Any]:
         if (prepared := self._prepare(endpoint, request, peer)) is not request:
             request = prepared
             body = encode(prepared)
-        response = await self._route(endpoint, request, body, peer.address, branch=branch)
+        return self._route(endpoint, request, body, peer.address, branch=branch)
+
+    async def _respond(
+        self, method: Method, branch: str, serve: Serve, request: Any, body: bytes
+    ) -> list[bytes]:
+        """Serves a request, and encodes the response for the wire."""
+        response = await serve(request, body)
         if isinstance(response, Encoded):
             return [response.body]
         try:
             parts = await encode_response(self._encoder, response)
         except BusyError as error:
-            if endpoint.method.is_read:
+            if method.is_read:
                 raise
             raise errors.OutcomeUnknownError(str(error)) from error
         if isinstance(base := getattr(request, "delta_base", None), str):
@@ -678,5 +679,5 @@ class Forwarder:
                 del self._in_flight[leader]
 
 
-def _refuse(error: ProconsulError, _respond: object) -> NoReturn:
+def _refuse(error: ProconsulError, _serve: object) -> NoReturn:
     raise error

@@ -5,10 +5,8 @@ Links in the results show the present names of what they lead to. Links that lea
 
 from __future__ import annotations
 
-import uuid
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
-from hashlib import sha256
 from operator import itemgetter
 from typing import Any, TypeVar
 
@@ -41,9 +39,7 @@ class AclQueries:
 
     __slots__ = (
         "_expiring",
-        "_expiring_cursor",
         "_expiring_version",
-        "_origin",
         "_refresh",
         "_tables",
         "_watches",
@@ -59,10 +55,7 @@ class AclQueries:
         """By table: brings the links of a row up to date."""
         self._expiring: list[tuple[int, ACLToken]] = []
         """The tokens that expire, sorted by that time."""
-        self._expiring_version = (-1, 0)
-        self._expiring_cursor = ""
-        self._origin = ""
-        """Tells this store's cursors from those of other processes. It is chosen at its first use."""
+        self._expiring_version = -1
 
     def changes(self) -> Watch:
         """Reports a change of anything that decides what a token may do."""
@@ -162,36 +155,6 @@ class AclQueries:
 
         return self.all(TOKENS, wanted)
 
-    def token_cursor(self) -> str:
-        """Returns an opaque name for the present tokens. It means nothing to another store."""
-        return self._cursor(self._watches.version, len(TOKENS.rows(self._tables())))
-
-    def tokens_added(self, cursor: str) -> QueryResult[list[ACLToken] | None]:
-        """Returns the tokens that were created since a `token_cursor`, by their accessors.
-
-        The value is None if any other token, role or policy may have changed, or the state was restored.
-        """
-        rows = TOKENS.rows(self._tables())
-        digits = cursor.partition("/")[0][:20]
-        version = int(digits) if digits.isdecimal() else -1
-        keys = self._watches.changed_since(version, (TOKENS.index,))
-        # The table grows by the number of changed keys only if each of them is new.
-        if (
-            keys is None
-            or cursor != self._cursor(version, len(rows) - len(keys))
-            or not keys <= rows.keys()
-        ):
-            return self._result(TOKENS, None)
-        added = (self._refreshed_token(rows[key]) for key in keys)
-        return self._result(TOKENS, sorted(added, key=TOKENS.name))
-
-    def _cursor(self, version: int, count: int) -> str:
-        """The number of tokens is hashed with the secret `_origin`, since branches get cursors too."""
-        self._origin = self._origin or str(uuid.uuid4())
-        linked = self._tables().max_index(POLICIES.index, ROLES.index)
-        digest = sha256(f"{self._origin} {version} {count} {linked}".encode()).hexdigest()
-        return f"{version}/{digest[:32]}"
-
     def tokens_to_upgrade(self, limit: int) -> QueryResult[list[ACLToken]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""
         t = self._tables()
@@ -204,16 +167,18 @@ class AclQueries:
 
     def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> list[ACLToken]:
         """Tokens of one locality that have expired, the first ones first."""
-        # This runs every second, so the table is scanned only after a change.
-        version = (self._watches.generation, self._tables().index.get(TOKENS.index, 0))
-        if self._expiring_version != version:
-            added = self.tokens_added(self._expiring_cursor).value
-            tokens = TOKENS.rows(self._tables()).values() if added is None else added
-            expiring = [(at_ns, row) for row in tokens if (at_ns := row.expires_ns) is not None]
-            known = [] if added is None else self._expiring
-            self._expiring = sorted(known + expiring, key=itemgetter(0))
-            self._expiring_cursor = self.token_cursor()
-            self._expiring_version = version
+        # This runs every second, so it looks only at the tokens that have changed.
+        rows = TOKENS.rows(self._tables())
+        changed = self._watches.changed_since(self._expiring_version, (TOKENS.index,))
+        self._expiring_version = self._watches.version
+        if changed is None:
+            self._expiring = []
+            changed = set(rows)
+        if changed:
+            kept = [entry for entry in self._expiring if TOKENS.key(entry[1]) not in changed]
+            tokens = (rows[key] for key in changed if key in rows)
+            new = [(at_ns, row) for row in tokens if (at_ns := row.expires_ns) is not None]
+            self._expiring = sorted(kept + new, key=itemgetter(0))
         expired = self._expiring[: bisect_left(self._expiring, now_ns, key=itemgetter(0))]
         return [token for _, token in expired if token.local is local][:limit]
 

@@ -62,14 +62,10 @@ class ACLTokenListRequest(_Read, frozen=True, gc=False):
     auth_method: str = ""
     service_name: str | UnsetType = UNSET
     delta_base: str | UnsetType = UNSET
-    added_since: str | UnsetType = UNSET
-    """For replication (ADR 67). "" asks for a `cursor`, and a cursor for the global tokens since then."""
 
 
 class ACLTokenListResponse(QueryMeta, frozen=True, gc=False):
     tokens: list[t.ACLTokenListStub] | None = None
-    cursor: str | UnsetType = UNSET
-    """The next `added_since`. If it is "", more has changed, and the caller has to list all tokens."""
 
 
 class ACLTokenBatchGetRequest(_Read, frozen=True, gc=False):

@@ -26,7 +26,6 @@ from proconsul.rpc.methods.operator import RaftStatsRequest
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint, ResultT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.branch_view import BranchAcls
-from proconsul.server.acl.token_lists import list_tokens
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import read, scan
 from proconsul.server.subsystem import Subsystem
@@ -61,17 +60,12 @@ class BranchCopies:
             copy = None if token.is_expired(self._context.unix_ns()) else view.token(token)
             return t.stub_of(copy, t.ACLTokenListStub) if copy else None
 
-        def query() -> Steps[QueryResult[r.ACLTokenListResponse]]:
-            rows = partial(self._acl.all, TOKENS)
-            result = yield from list_tokens(
-                self._acl, request, rows, partial(stub, self._view(call))
-            )
+        def build(stubs: list[t.ACLTokenListStub]) -> r.ACLTokenListResponse:
             # The state sorts tokens by their secrets, and that order would reveal their first digits.
-            if result.value.tokens:
-                result.value.tokens.sort(key=attrgetter("accessor_id"))
-            return result
+            return r.ACLTokenListResponse(tokens=sorted(stubs, key=attrgetter("accessor_id")))
 
-        return await scan(self._context, request, lambda: run_steps(query()))
+        rows = partial(self._acl.tokens, local=False, global_=True)
+        return await self._acl_rows(request, call, rows=rows, copy=stub, build=build)
 
     async def tokens(
         self, request: r.ACLTokenBatchGetRequest, call: Call

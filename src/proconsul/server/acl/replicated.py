@@ -6,7 +6,6 @@ Each class reads one kind in the primary and in our own state, and makes the com
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Sequence
 from typing import Any, Protocol, TypeVar
@@ -37,8 +36,6 @@ Owner = TypeVar("Owner", t.ACLRole, t.ACLToken)
 
 READ_IDS_MAX = 4096
 """How many rows are requested in one call. A request is encoded in one call, and its size is limited."""
-FULL_LIST_INTERVAL_S = 600.0
-"""All tokens are compared this often, even if each round finds only additions."""
 
 
 class ReplicationError(ProconsulError):
@@ -198,38 +195,13 @@ class ReplicatedTokens:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._rows = context.store.acl
-        self._cursor = 0, ""
-        """The index and the cursor of the last response. Consul and older builds return no cursor."""
-        self._listed_at = 0.0
-
-    async def added(
-        self, min_index: int, secret: str
-    ) -> tuple[int, Sequence[t.ACLTokenListStub]] | None:
-        """Waits for a change after `min_index`. Returns the new tokens, or None if all must be compared.
-
-        If the returned index has not grown, the caller must compare all as well.
-        """
-        index, cursor = self._cursor
-        is_due = asyncio.get_running_loop().time() > self._listed_at + FULL_LIST_INTERVAL_S
-        if not (cursor and index == min_index) or is_due:
-            return None
-        request = r.ACLTokenListRequest(
-            token=secret, include_global=True, min_query_index=min_index, added_since=cursor
-        )
-        response = await self._context.primary.read(methods.ACL_TOKEN_LIST, request)
-        self._cursor = response.index, response.cursor or ""
-        if response.index <= min_index:
-            return response.index, ()
-        return (response.index, response.tokens or ()) if response.cursor else None
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
         read = self._context.primary.read
-        request = r.ACLTokenListRequest(token=secret, include_global=True, added_since="")
+        request = r.ACLTokenListRequest(token=secret, include_global=True)
         response = await read(methods.ACL_TOKEN_LIST, replace(request, min_query_index=min_index))
         if await return_lost(self._context, response.tokens or (), secret):
             response = await read(methods.ACL_TOKEN_LIST, request)
-        self._cursor = response.index, response.cursor or ""
-        self._listed_at = asyncio.get_running_loop().time()
         return response.index, response.tokens or ()
 
     async def whole(

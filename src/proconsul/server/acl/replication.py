@@ -8,7 +8,7 @@ policies, roles and tokens.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
@@ -90,14 +90,7 @@ def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]
 class AclReplica:
     """The `Replica` of one kind of ACLs."""
 
-    def __init__(
-        self,
-        context: ServerContext,
-        kind: ReplicatedKind,
-        added: Callable[[int, str], Awaitable[tuple[int, Sequence[Any]] | None]] | None = None,
-    ) -> None:
-        """`added(min_index, token)` lists the primary's new rows if nothing else has changed there."""
-        self._added = added
+    def __init__(self, context: ServerContext, kind: ReplicatedKind) -> None:
         self._context = context
         self._kind = kind
 
@@ -111,9 +104,8 @@ class AclReplica:
         if not (token or self._context.is_branch):
             raise PermissionDeniedError("no replication token is set")
         with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
-            added = await self._added(min_index, token) if self._added else None
-            index, listed = added or await kind.listed(min_index, token)
-        local = [] if added else await kind.mine()  # Only a full list shows what to delete.
+            index, listed = await kind.listed(min_index, token)
+        local = await kind.mine()
         versions = (
             ((kind.key(row), kind.version(row)) for row in rows) for rows in (local, listed)
         )
@@ -172,13 +164,12 @@ class AclReplication:
         self._identity = context.config.identity
         self._with_tokens = context.config.acl.enable_token_replication
         kinds: list[ReplicatedKind] = [ReplicatedPolicies(context), ReplicatedRoles(context)]
-        tokens = ReplicatedTokens(context)
         if self._with_tokens:
-            kinds.append(tokens)
+            kinds.append(ReplicatedTokens(context))
         self.loops = {
             kind.noun: Replicator(
                 name=f"acl.{kind.noun}",
-                replica=AclReplica(context, kind, tokens.added if kind is tokens else None),
+                replica=AclReplica(context, kind),
                 source=context.primary.source(),
                 metrics=context.metrics,
                 wall=wall,

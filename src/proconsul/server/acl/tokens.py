@@ -6,8 +6,7 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 
 from __future__ import annotations
 
-from functools import partial
-
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import ROOTS
@@ -33,12 +32,13 @@ from proconsul.server.acl.checks import (
 )
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
-from proconsul.server.acl.token_lists import list_tokens
-from proconsul.server.reads import RequestError, read, scan
+from proconsul.server.reads import RequestError, Scanner, read, scan
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS
+from proconsul.state.watch import QueryResult
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps, map_rows
 
 
 class Tokens:
@@ -46,6 +46,7 @@ class Tokens:
         self._system = system
         self._context = system.context
         self._rows = system.rows
+        self._scanner = Scanner(system.context)
 
     # -- reads -----------------------------------------------------------------------------
 
@@ -118,16 +119,23 @@ class Tokens:
             visible = None if is_expired else _visible(token, call)
             return t.stub_of(visible, t.ACLTokenListStub) if visible else None
 
-        rows = partial(
-            self._rows.tokens,
-            local=request.include_local,
-            global_=request.include_global,
-            policy=request.policy,
-            role=request.role,
-            method=request.auth_method,
-        )
-        return await scan(
-            self._context, request, lambda: run_steps(list_tokens(self._rows, request, rows, shown))
+        def query() -> Steps[QueryResult[r.ACLTokenListResponse]]:
+            index, found, watch = yield from self._rows.tokens(
+                local=request.include_local,
+                global_=request.include_global,
+                policy=request.policy,
+                role=request.role,
+                method=request.auth_method,
+            )
+            stubs = list(filter(None, (yield from map_rows(found, shown))))
+            return QueryResult(index, r.ACLTokenListResponse(tokens=stubs), watch)
+
+        if request.delta_base is UNSET:
+            return await scan(self._context, request, lambda: run_steps(query()))
+        # Secondaries share one evaluation. A token may expire after it, which they check themselves.
+        shared = replace(request, delta_base=UNSET)
+        return await self._scanner.scan(
+            methods.ACL_TOKEN_LIST.name, shared, call, lambda _: query()
         )
 
     async def batch_read(
