@@ -23,7 +23,8 @@ AGENT_PID = "systemctl show -P MainPID proconsul"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 IMPORTS = (
     "import _cffi_backend, acme.client, botocore.session, charset_normalizer, cryptography.x509,"
-    " google._upb._message, libcloud.compute.providers, lmdb.cpython, msgpack._cmsgpack, msgspec, re2, uvloop"
+    " google._upb._message, libcloud.compute.providers, lmdb.cpython, msgpack._cmsgpack, msgspec, re2,"
+    " pyrage, uvloop"
 )
 """The extension modules, some of which have silent fallbacks, and the libraries that load late."""
 SYSTEM_SPEC = """\

@@ -13,6 +13,7 @@ from proconsul.config.sources import parse_text
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 from scripts.references.settings import TYPES
+from tests.support.age_keys import PUBLIC_KEY
 
 _SAMPLES: dict[str, list[Any]] = {
     "bool": [True, False],
@@ -31,7 +32,7 @@ _SAMPLES: dict[str, list[Any]] = {
         "random",
         "enforcing",
     ],
-    "list of strings": [["10.0.0.7"], ["+a"], ["/a"]],
+    "list of strings": [["10.0.0.7"], ["+a"], ["/a"], [PUBLIC_KEY]],
     "map of strings": [{"a": "b"}],
     "map of durations": [{"a": "7s"}],
     "map": [{"a": "b"}],

@@ -9,6 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
+from proconsul.runtime.age import AgeError, AgeRecipients
 from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.util.defaults import BACKUP_DIRECTORY
 
@@ -25,6 +26,12 @@ def build(merged: Merged, warnings: list[str]) -> SnapshotSchedule:
         warnings.append("snapshot_agent has no effect on a client: set it on the servers")
         return SnapshotSchedule()
     schedule = read(merged)
+    if schedule.encrypt_to:
+        try:
+            AgeRecipients(schedule.encrypt_to)
+        except AgeError as error:
+            remedy = "List public keys, as `age-keygen -y FILE` prints them"
+            raise _wrong(merged, "snapshot.encrypt_to", f"is invalid: {error}", remedy) from None
     # systemd sets this variable for its units.
     if "INVOCATION_ID" in os.environ and f"{schedule.path}/".startswith(("/tmp/", "/var/tmp/")):
         warnings.append(

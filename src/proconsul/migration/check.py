@@ -12,6 +12,8 @@ from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
 from proconsul.raft.snapshot_archive import ArchiveError
+from proconsul.runtime.age import AgeIdentities
+from proconsul.server.scheduled_snapshots.locations import decrypted
 from proconsul.util.command_errors import error_prefix
 
 
@@ -34,7 +36,12 @@ def check_running(
 
 
 def check_saved(
-    snapshot: str, paths: list[str], flags: list[str], *, agents_checked: bool
+    snapshot: str,
+    paths: list[str],
+    flags: list[str],
+    *,
+    agents_checked: bool,
+    identities: AgeIdentities | None = None,
 ) -> Findings:
     """Checks a snapshot file, and one agent's configuration in `paths` and `flags`. Raises `CommandError`."""
     findings = Findings()
@@ -44,7 +51,7 @@ def check_saved(
         error_prefix("Error reading the snapshot", ArchiveError, OSError),
         open(snapshot, "rb") as archive,
     ):
-        findings.check_snapshot(archive)
+        findings.check_snapshot(decrypted(archive, identities))
     findings.warnings.append(
         "A snapshot shows neither the servers' health nor the versions of all agents and datacenters"
     )

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -20,7 +18,7 @@ from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
-from proconsul.raft.snapshot_archive import read_archive
+from proconsul.raft.snapshot_archive import stream_state
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs, unshareable
@@ -121,16 +119,12 @@ class Findings(Struct):
 
     def check_snapshot(self, archive: BinaryIO) -> None:
         """Without `members`, it takes them from the catalog. Raises `ArchiveError`, `OSError`."""
-        with tempfile.TemporaryFile() as state:
-            read_archive(archive, state)
-            state.seek(0)
-            try:
-                tables, ineffective = examine(
-                    iter(partial(state.read, 1 << 20), b""), self._note_key
-                )
-            except FsmError as error:
-                self.obstacles.append(str(error))
-                return
+        _, chunks = stream_state(archive)
+        try:
+            tables, ineffective = examine(chunks, self._note_key)
+        except FsmError as error:
+            self.obstacles.append(str(error))
+            return
         for feature, entries in ineffective:
             self._lacks(feature, entries)
         self.members = self.members or _members_in(tables)

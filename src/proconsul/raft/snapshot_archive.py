@@ -14,10 +14,12 @@ import io
 import json
 import os
 import zlib
+from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from msgspec import Struct
 
+from proconsul.runtime.age import is_encrypted
 from proconsul.runtime.disk_space import no_space_error, usable_bytes
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goquote import go_quote
@@ -143,6 +145,26 @@ def read_archive(source: BinaryIO, state: BinaryIO | None) -> ArchiveMeta:
     return meta
 
 
+def stream_state(source: BinaryIO) -> tuple[ArchiveMeta, Iterator[bytes]]:
+    """Checks a whole archive. Returns its metadata, and its `state.bin` in chunks.
+
+    It reads `source` twice, so that no secret is written to a temporary file. `source` must be seekable, and
+    stay open until the last chunk. Raises `ArchiveError` and `OSError`.
+    """
+    start = source.tell()
+    meta = read_archive(source, None)
+    source.seek(start)
+    reader = _Reader(source)
+    while (entry := _entry(reader)) and entry[0] != STATE:
+        _skip(reader, entry[1] + -entry[1] % _BLOCK)
+    size = entry[1] if entry else 0
+    if size != meta.size:
+        raise ArchiveError(
+            f"failed to read snapshot file: snapshot size didn't match ({size} != {meta.size})"
+        )
+    return meta, _chunks(reader, size)
+
+
 class _Damage(ArchiveError):
     """The content of the archive is damaged."""
 
@@ -159,6 +181,11 @@ class _Reader:
         if not self._source.read(1):
             raise ArchiveError("failed to decompress snapshot: EOF")
         self._source.seek(-1, os.SEEK_CUR)
+        if is_encrypted(self._source):
+            raise ArchiveError(
+                "the snapshot is encrypted, and servers have no private key: use `proconsul snapshot"
+                " restore -decrypt-with KEY_FILE`, or send the output of `age --decrypt`"
+            )
         try:
             self._tar.peek(1)
         except EOFError:
@@ -249,13 +276,18 @@ def _admit(size: int, meta: ArchiveMeta | None, state: BinaryIO) -> None:
 def _copy(reader: _Reader, size: int, state: BinaryIO | None) -> str:
     """Copies the next `size` bytes. Returns their SHA-256."""
     digest = hashlib.sha256()
-    while size:
-        chunk = reader.read(min(size, _COPY_BYTES), "failed to read or write snapshot data")
+    for chunk in _chunks(reader, size):
         digest.update(chunk)
         if state is not None:
             state.write(chunk)
-        size -= len(chunk)
     return digest.hexdigest()
+
+
+def _chunks(reader: _Reader, size: int) -> Iterator[bytes]:
+    while size:
+        chunk = reader.read(min(size, _COPY_BYTES), "failed to read or write snapshot data")
+        size -= len(chunk)
+        yield chunk
 
 
 def _entry(reader: _Reader) -> tuple[str, int] | None:

@@ -33,6 +33,11 @@ _DESCRIPTOR_BYTES_MAX = len("/proc/self/fd/99999/")
 _UCRED = struct.Struct("iII")
 _LISTEN = "0A"
 _FS_IOC_GETVERSION = 0x80087601
+_NETWORK_FILE_SYSTEMS = frozenset(
+    {"9p", "afs", "beegfs", "ceph", "cifs", "fuse", "gfs2", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3",
+     "vboxsf", "virtiofs"}
+)  # fmt: skip
+_LOCAL_FUSE = frozenset({"fuse.fuse-overlayfs", "fuse.gocryptfs", "fuse.mergerfs"})
 
 
 def require_linux(feature: str) -> None:
@@ -69,6 +74,17 @@ def drop_cached_pages(descriptor: int) -> None:
     """Makes the next read of a synced file come from the disk, if the system can do that."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def is_network_mount(path: str) -> bool:
+    """Returns True if a path is on NFS, SMB, FUSE (as with s3fs) or the like; False without /proc. Blocks."""
+    directory = os.path.realpath(path) + "/"
+    for character in "\\ \t\n":
+        directory = directory.replace(character, f"\\{ord(character):03o}")
+    rows = (line.split(" ") for line in _read_proc("self/mounts").split("\n") if line)
+    kinds = {row[1]: row[2] for row in rows if directory.startswith(row[1].rstrip("/") + "/")}
+    kind = kinds[max(kinds, key=len)] if kinds else ""
+    return kind.partition(".")[0] in _NETWORK_FILE_SYSTEMS and kind not in _LOCAL_FUSE
 
 
 def inode_generation(descriptor: int) -> bytes:

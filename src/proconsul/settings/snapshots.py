@@ -63,6 +63,8 @@ class SnapshotSchedule(SettingGroup, frozen=True):
     path: Annotated[str, Setting("snapshot_agent.local_storage.path")] = ""
     """The directory for the snapshots. A relative path starts at `data_dir`. Default: `"snapshots"`."""
     s3: Annotated[S3Settings | None, derived(S3Settings)] = None
+    encrypt_to: tuple[str, ...] = ()
+    """Public keys of age or SSH. Snapshots are encrypted so that each of the private keys can read them."""
 
     @property
     def location(self) -> str:

@@ -7,6 +7,7 @@ import json
 import msgspec
 
 from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, out, wants_json
+from proconsul.cli.snapshot.keys import DECRYPT_FLAG, read_identities
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.migration.check import check_running, check_saved
 from proconsul.migration.findings import Findings
@@ -25,7 +26,11 @@ def _examine(parsed: Parsed) -> Findings:
     paths = [*parsed["config-dir"], *parsed["config-file"]]
     if parsed["snapshot"]:
         return check_saved(
-            parsed["snapshot"], paths, parsed.args, agents_checked=parsed["agents-checked"]
+            parsed["snapshot"],
+            paths,
+            parsed.args,
+            agents_checked=parsed["agents-checked"],
+            identities=read_identities(parsed),
         )
     return check_running(
         connect(parsed),
@@ -38,6 +43,7 @@ def _examine(parsed: Parsed) -> Findings:
 
 @command(
     string_flag("snapshot", "A snapshot file to check instead of the running datacenter."),
+    DECRYPT_FLAG,
     strings_flag("config-dir", "A configuration directory of one agent. May be repeated."),
     strings_flag("config-file", "A configuration file of that agent. May be repeated."),
     bool_flag(
@@ -75,6 +81,8 @@ def check(parsed: Parsed) -> int:
         )
     if parsed["snapshot"] and parsed["agent-only"]:
         raise UsageError("-agent-only needs the running agent: leave -snapshot out")
+    if parsed["decrypt-with"] and not parsed["snapshot"]:
+        raise UsageError("-decrypt-with needs -snapshot")
     as_json = wants_json(parsed)
     findings = _examine(parsed)
     report = build_report(findings)

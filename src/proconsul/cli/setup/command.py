@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from proconsul.cli.command import command, err, out
+from proconsul.cli.snapshot.keys import DECRYPT_FLAG
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
 from proconsul.runtime import portable
@@ -35,6 +36,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "FILE or s3://BUCKET/KEY. Makes this machine the first server of a datacenter whose servers"
         " have all lost their state, with the state of that snapshot.",
     ),
+    DECRYPT_FLAG,
     bool_flag(
         "start-empty",
         "With -join, replace the lost servers of a secondary although there is no snapshot.",
@@ -180,5 +182,11 @@ def _check_flags(parsed: Parsed) -> None:
             )
     elif "force" in given and not given.keys() & {"join", "from-snapshot"}:
         raise CommandError("-force has no effect on a first server: add -join, or leave it out")
+    if "decrypt-with" in given and "from-snapshot" not in given:
+        raise CommandError("-decrypt-with needs -from-snapshot")
+    if parsed["decrypt-with"] == parsed["join"] == "-":
+        raise CommandError(
+            "-join and -decrypt-with cannot both read standard input: use -join @FILE"
+        )
     if parsed["start-empty"] and ("join" not in given or "from-snapshot" in given):
         raise CommandError("-start-empty needs -join, and excludes -from-snapshot")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from proconsul.cli.command import out
 from proconsul.cli.machine.support import directory_of
+from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.domain.enrolment.machines import EDGE
@@ -43,6 +44,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         read_invitation=(lambda: InvitationLine.parse(_read_line(source))) if source else None,
         via=parsed["via"],
         snapshot=parsed["from-snapshot"],
+        snapshot_identities=read_identities(parsed),
         host_dns=parsed.given.get(HOST_DNS),
         saves_snapshots=parsed.given.get(SNAPSHOTS),
         is_read_replica=parsed.given.get("read-replica"),
@@ -93,6 +95,10 @@ def _print_next_steps(result: SetupResult) -> None:
             "\nLet the internet reach this machine at the TCP ports 80 and 443, and point a host name"
             " at it.\nThen, with the management token:\n\n"
             "    proconsul services publish SERVICE -host NAME"
+        )
+    if spec.snapshot_identities and SNAPSHOTS not in spec.declined:
+        out(
+            "==> New snapshots are encrypted only if snapshot_agent.snapshot.encrypt_to is set here"
         )
     if spec.snapshot:
         out(

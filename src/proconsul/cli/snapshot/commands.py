@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import io
 import tempfile
 from pathlib import Path
 
 from proconsul.cli.command import API_FLAGS, command, connect, out
+from proconsul.cli.snapshot.keys import DECRYPT_FLAG, ENCRYPT_FLAG, read_recipients
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.runtime import portable
+from proconsul.runtime.age import AgeError
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
     """Adds facts about the agent to the name of the file, before its extension."""
+    if path.suffix == ".age":
+        return Path(f"{_with_details(path.with_suffix(''), wanted, client)}.age")
     with error_prefix("Error querying Consul agent"):
         about = client.agent.info()
     details = {
@@ -35,6 +40,7 @@ def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
     string_flag(
         "append-filename", "What to add to the name of the file: any of version,dc,node,status."
     ),
+    ENCRYPT_FLAG,
     *API_FLAGS,
     usage="[options] FILE",
 )
@@ -45,6 +51,10 @@ def save(parsed: Parsed) -> None:
 
     $ proconsul snapshot save backup.snap
 
+    To encrypt it in the age format, name a public key or a file of public keys:
+
+    $ proconsul snapshot save -encrypt-to operators.pub backup.snap.age
+
     If there is no leader, any server can save it. The last writes may be missing:
 
     $ proconsul snapshot save -stale backup.snap
@@ -53,6 +63,11 @@ def save(parsed: Parsed) -> None:
     from proconsul.runtime.atomic_file import sync_directory
 
     path = file_argument(parsed)
+    recipients = read_recipients(parsed)
+    if path.suffix == ".age" and not recipients:
+        raise CommandError(
+            f"{path} would not be encrypted: add -encrypt-to, or choose another name"
+        )
     client = connect(parsed)
     if parsed["append-filename"]:
         path = _with_details(path, set(parsed["append-filename"].split(",")), client)
@@ -62,12 +77,17 @@ def save(parsed: Parsed) -> None:
         fd, name = tempfile.mkstemp(prefix=f"{path.name}.unverified-", dir=path.parent)
         unverified = Path(name)
         with open(fd, "w+b") as file:
+            archive = io.BytesIO() if recipients else file
             with error_prefix("Error saving snapshot"):
-                index = client.send(calls.snapshot.save(), into=file).index
+                index = client.send(calls.snapshot.save(), into=archive).index
+            archive.seek(0)
+            read_archive(archive, None)
+            if recipients:
+                archive.seek(0)
+                with error_prefix("Error encrypting snapshot", AgeError):
+                    recipients.encrypt(archive, file)
             file.flush()
             portable.sync_file(file.fileno())
-            file.seek(0)
-            read_archive(file, None)
         unverified.replace(path)
         unverified = None
         sync_directory(path.parent)
@@ -101,6 +121,7 @@ def _check_datacenter(path: Path, client: Client) -> None:
         "force",
         "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
     ),
+    DECRYPT_FLAG,
     *STORE_FLAGS,
     *API_FLAGS,
     usage="[options] FILE",
@@ -111,6 +132,7 @@ def restore(parsed: Parsed) -> None:
     while it runs. With ACLs it needs a token that may do everything.
 
     $ proconsul snapshot restore backup.snap
+    $ proconsul snapshot restore -decrypt-with operator.key backup.snap.age
 
     FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.
     """

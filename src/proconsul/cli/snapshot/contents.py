@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import msgspec
 
 from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
+from proconsul.cli.snapshot.keys import DECRYPT_FLAG
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.server.operator.snapshot_contents import (
@@ -31,6 +32,7 @@ def _open(parsed: Parsed) -> Iterator[SnapshotContents]:
     bool_flag("kvdetails", "Show the size of the keys, by their prefixes."),
     uint_flag("kvdepth", "How many parts of a key make a prefix. Default: 2.", 2),
     string_flag("kvfilter", "Count only the keys that begin with this."),
+    DECRYPT_FLAG,
     *STORE_FLAGS,
     usage="[options] FILE",
 )
@@ -76,7 +78,7 @@ def _size(size: int) -> str:
     return f"{round(size / 1024**power, 1):g}{('B', 'KB', 'MB', 'GB')[power]}"
 
 
-@command(*STORE_FLAGS, usage="[options] FILE")
+@command(DECRYPT_FLAG, *STORE_FLAGS, usage="[options] FILE")
 def decode_records(parsed: Parsed) -> None:
     """Prints each record of a snapshot file as a line of JSON, including all tokens and
     private keys. No agent is needed.

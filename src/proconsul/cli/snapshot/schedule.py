@@ -18,6 +18,7 @@ from proconsul.cli.reports import decode_report
 from proconsul.cli.snapshot.sources import STORE_FLAGS, store_options
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.catalog import cause_named
+from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.server.scheduled_snapshots.locations import locate
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
@@ -28,6 +29,7 @@ from proconsul.util.goduration import format_duration
 def status(parsed: Parsed) -> int:
     """Shows the schedule of a datacenter's snapshots, and where the last good one is.
     Exits with 1 if there is none, if it is overdue, or if the last attempt failed.
+    It warns if snapshots leave the machine unencrypted.
     With ACLs it needs operator:read.
 
     $ proconsul snapshot status
@@ -50,6 +52,7 @@ def status(parsed: Parsed) -> int:
         ("Location", report.location),
         ("Interval", format_duration(report.interval_seconds)),
         ("Retain", str(report.retain or "all")),
+        ("Encrypted to", ", ".join(report.encrypt_to) or "no key"),
         ("Last good", last.location if (last := report.last) else "none"),
     ]
     if last:
@@ -57,11 +60,13 @@ def status(parsed: Parsed) -> int:
         rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
     out(columnize(rows))
     problems = [
-        text for cause, text in advice if cause_named(cause).component is Component.SNAPSHOTS
+        (cause, text)
+        for cause, text in advice
+        if cause_named(cause).component is Component.SNAPSHOTS
     ]
-    for text in problems:
-        err(text)
-    return 1 if problems or not last else 0
+    for cause, text in problems:
+        err(f"Warning: {text}" if cause == UNENCRYPTED.id else text)
+    return int(not last or any(cause != UNENCRYPTED.id for cause, _ in problems))
 
 
 @command(FORMAT_FLAG, *STORE_FLAGS, usage="[options] [DIRECTORY | s3://BUCKET/PREFIX]")
@@ -106,6 +111,8 @@ def list_all(parsed: Parsed) -> None:
         err(f"No snapshots in {schedule.location}. The servers' default prefix is consul-snapshot.")
     else:
         err(f"No snapshots in {schedule.location}. A server writes them only while it leads.")
+    if 0 < (plain := sum(not name.is_encrypted for name in sizes)) < len(sizes):
+        err(f"The files without .age ({plain} of {len(sizes)}) are not encrypted.")
     clusters = {(name.datacenter, name.series) for name in sizes}
     if len(clusters) > len(dict(clusters)):
         err("A datacenter has several series. A rebuilt cluster starts a new one, at first empty.")

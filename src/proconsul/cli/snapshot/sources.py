@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import BinaryIO
 
+from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.server.scheduled_snapshots.locations import StoreOptions, open_location
 from proconsul.util.command_errors import CommandError
@@ -41,6 +42,6 @@ def store_options(parsed: Parsed) -> StoreOptions:
 
 
 def open_snapshot(parsed: Parsed) -> AbstractContextManager[BinaryIO]:
-    """Opens the file or `s3://BUCKET/KEY` that is the only argument. Raises `CommandError`."""
+    """Opens and decrypts the file or `s3://BUCKET/KEY` in the only argument. Raises `CommandError`."""
     file_argument(parsed)
-    return open_location(parsed.args[0], store_options(parsed))
+    return open_location(parsed.args[0], store_options(parsed), read_identities(parsed))

@@ -913,6 +913,8 @@ class SavedSnapshot(Model):
     time: str = json_field("Time")
     index: int = json_field("Index")
     size_bytes: int = json_field("SizeBytes")
+    encrypted_to: list[str] = json_field("EncryptedTo")
+    is_on_network_mount: bool = json_field("IsOnNetworkMount")
 
 
 class ServerProbe(Model):
@@ -1005,6 +1007,7 @@ class SnapshotsReport(Model):
     failures: int = json_field("Failures")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
+    encrypt_to: list[str] = json_field("EncryptTo")
 
 
 class StateSummary(Model):

@@ -72,6 +72,18 @@ def _about_snapshots(overview: Overview) -> Iterator[Finding]:
     if nodes := [row.node for row in overview.servers if row.version and not row.snapshots]:
         reason = f"No snapshots are taken while {' or '.join(nodes)} leads."
         yield snapshots.UNSCHEDULED.found(reason)
+    schedules = {row.node: row.snapshots for row in overview.servers if row.snapshots}
+    is_key_expected = any(schedule.encrypt_to for schedule in schedules.values())
+    plain = {
+        node: schedule.location
+        for node, schedule in schedules.items()
+        if not schedule.encrypt_to and (schedule.leaves_machine or is_key_expected)
+    }
+    if plain:
+        yield snapshots.UNENCRYPTED.found(
+            f"Snapshots with all tokens and private keys go to {', '.join(sorted({*plain.values()}))}"
+            f" unencrypted while {' or '.join(plain)} leads."
+        )
 
 
 def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:

@@ -12,7 +12,7 @@ S3_SCHEME = "s3://"
 DIGEST_CHARS = 8
 _TIME = "%Y%m%dT%H%M%SZ"
 _NAME = re.compile(
-    r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap"
+    r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap(\.age)?"
 )
 
 
@@ -26,12 +26,13 @@ class SnapshotName(NamedTuple):
     """Eight hex digits, which a cluster chooses once. Retention stays within a series."""
     digest: str
     """The first `DIGEST_CHARS` hex digits of the file's SHA-256."""
+    is_encrypted: bool = False
 
     @property
     def file(self) -> str:
         """The name of the file."""
         parts = f"{self.taken:{_TIME}}-{self.raft_index}-{self.series}-{self.digest}"
-        return f"proconsul-{self.datacenter}-{parts}.snap"
+        return f"proconsul-{self.datacenter}-{parts}.snap{'.age' if self.is_encrypted else ''}"
 
     def is_before(self, other: SnapshotName) -> bool:
         """Returns True if this is an older snapshot of the same cluster."""
@@ -47,7 +48,12 @@ def parse_name(file: str) -> SnapshotName | None:
     except ValueError:
         return None
     name = SnapshotName(
-        taken=taken, raft_index=int(found[3]), datacenter=found[1], series=found[4], digest=found[5]
+        taken=taken,
+        raft_index=int(found[3]),
+        datacenter=found[1],
+        series=found[4],
+        digest=found[5],
+        is_encrypted=bool(found[6]),
     )
     return name if name.file == file else None
 
@@ -60,6 +66,9 @@ class SavedSnapshot(ReportRecord, frozen=True):
     time: str
     index: int
     size_bytes: int
+    encrypted_to: tuple[str, ...] = ()
+    """The public keys. It is empty for a plain snapshot."""
+    is_on_network_mount: bool = False
 
 
 class SnapshotsReport(ReportRecord, frozen=True):
@@ -74,3 +83,13 @@ class SnapshotsReport(ReportRecord, frozen=True):
     """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
     reason: str = ""
     remedy: str = ""
+    encrypt_to: tuple[str, ...] = ()
+    """The public keys in this server's settings."""
+
+    @property
+    def leaves_machine(self) -> bool:
+        """True for S3, and for a directory that was a network mount at the last snapshot."""
+        last = self.last
+        if last and last.location.rpartition("/")[0] == self.location and last.is_on_network_mount:
+            return True
+        return self.location.startswith(S3_SCHEME)

@@ -162,7 +162,9 @@ class RebuildFromSnapshot(HostAction):
     def _read(self, executor: Executor) -> Rebuild:
         from proconsul.host.setup.from_snapshot import Rebuild  # It loads the whole state store.
 
-        with open_location(self.spec.snapshot, StoreOptions()) as archive:
+        with open_location(
+            self.spec.snapshot, StoreOptions(), self.spec.snapshot_identities
+        ) as archive:
             return Rebuild(
                 self.spec,
                 archive,

@@ -33,6 +33,7 @@ from proconsul.host.setup.spec import (
 from proconsul.host.stamp import Stamp
 from proconsul.mesh.envoy_process.gateway_addresses import parse_address
 from proconsul.net.local_addresses import can_bind
+from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.defaults import DATACENTER, DOMAIN
@@ -53,6 +54,7 @@ class SetupOptions:
     via: Sequence[str] = ()
     """Each is [DATACENTER=]HOST[:PORT]."""
     snapshot: str = ""
+    snapshot_identities: AgeIdentities | None = None
     host_dns: bool | None = None
     saves_snapshots: bool | None = None
     is_read_replica: bool | None = None
@@ -89,6 +91,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         via_datacenters=tuple(text.partition("=")[0] for text in options.via if "=" in text),
         directory=options.directory,
         snapshot=options.snapshot,
+        snapshot_identities=options.snapshot_identities,
         declined=_declined(options, invitation, earlier),
         starts_empty=options.starts_empty,
         is_forced=options.is_forced,

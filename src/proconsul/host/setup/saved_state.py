@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import shutil
-import tempfile
 import time
 import uuid
 from collections.abc import Iterable
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -23,7 +21,7 @@ from proconsul.enrolment.agent_ca.upgrade import imported_rows
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft import recovery
 from proconsul.raft.core.types import SnapshotMeta
-from proconsul.raft.snapshot_archive import read_archive
+from proconsul.raft.snapshot_archive import stream_state
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime.atomic_file import sync_directory
@@ -44,10 +42,8 @@ class SavedState:
 
     def __init__(self, archive: BinaryIO) -> None:
         self._fsm = Fsm()
-        with tempfile.TemporaryFile() as state:
-            self._meta = read_archive(archive, state)
-            state.seek(0)
-            self._fsm.restore(iter(partial(state.read, 1 << 20), b""))
+        self._meta, chunks = stream_state(archive)
+        self._fsm.restore(chunks)
         self.store = self._fsm.store
         if (ca := self.store.metadata.get(AGENT_CA).value) is None:
             raise CommandError(

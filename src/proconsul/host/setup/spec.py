@@ -8,6 +8,7 @@ from pathlib import Path
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.host import texts
 from proconsul.host.stamp import Stamp
+from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
 from proconsul.util.defaults import BACKUP_DIRECTORY
 
@@ -43,6 +44,8 @@ class MachineSpec:
     """None for a service of the system."""
     snapshot: str = ""
     """The file or S3 URL with the state of a datacenter that has lost its own."""
+    snapshot_identities: AgeIdentities | None = None
+    """The private keys for an encrypted `snapshot`. They are never written."""
     declined: tuple[str, ...] = ()
     """`HOST_DNS` and `SNAPSHOTS`, if they are turned off."""
     starts_empty: bool = False

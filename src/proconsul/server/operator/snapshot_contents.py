@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
-import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
@@ -18,7 +17,7 @@ from proconsul.domain.base import decode
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
-from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+from proconsul.raft.snapshot_archive import ArchiveError, stream_state
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import split_records
 from proconsul.util.command_errors import error_prefix, file_errors
@@ -57,21 +56,19 @@ class RecordGroup(msgspec.Struct, rename="pascal"):
 @contextmanager
 def read_contents(file: BinaryIO, path: Path) -> Iterator[SnapshotContents]:
     """Reads the archive or `state.bin` that was opened from `path`. Raises `CommandError`."""
-    with ExitStack() as stack:
-        state = file
-        with (
-            file_errors("Error opening snapshot file", path),
-            error_prefix("Error verifying snapshot", ArchiveError, msgspec.DecodeError),
-        ):
-            if path.name == "state.bin":
-                meta = _meta_beside(path)
-            else:
-                state = stack.enter_context(tempfile.TemporaryFile())
-                meta = json.loads(read_archive(file, state).to_json())
-        state.seek(0)
-        records = chain.from_iterable(split_records(iter(partial(state.read, 1 << 20), b"")))
-        with error_prefix("Error extracting snapshot data", FsmError, WireError):
-            yield SnapshotContents(meta, islice(records, 1, None))
+    with (
+        file_errors("Error opening snapshot file", path),
+        error_prefix("Error verifying snapshot", ArchiveError, msgspec.DecodeError),
+    ):
+        if path.name == "state.bin":
+            meta = _meta_beside(path)
+            chunks = iter(partial(file.read, 1 << 20), b"")
+        else:
+            archived, chunks = stream_state(file)
+            meta = json.loads(archived.to_json())
+    records = chain.from_iterable(split_records(chunks))
+    with error_prefix("Error extracting snapshot data", ArchiveError, FsmError, WireError):
+        yield SnapshotContents(meta, islice(records, 1, None))
 
 
 def _meta_beside(state: Path) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import snapshots as causes
@@ -44,11 +45,12 @@ class JobResult(Struct, frozen=True):
     remedy: str = ""
     damaged: tuple[str, ...] = ()
     """Older files that are no longer intact."""
+    is_on_network_mount: bool = False
 
     def failed(self, finding: Finding) -> JobResult:
         """Returns this result with the view of a finding. Its texts have no full stop at the end."""
         remedy = sentence(finding.advice).removesuffix(".")
-        return JobResult(self.file, self.size, finding.reason, remedy)
+        return replace(self, reason=finding.reason, remedy=remedy)
 
 
 async def run_job(job: SnapshotJob) -> JobResult:

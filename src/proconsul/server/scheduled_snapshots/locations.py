@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import tempfile
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
+from proconsul.runtime.age import AgeError, AgeIdentities, is_encrypted
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ProconsulError
@@ -28,8 +30,10 @@ class StoreOptions(NamedTuple):
 
 
 @contextmanager
-def open_location(location: str, options: StoreOptions) -> Iterator[BinaryIO]:
-    """Opens the snapshot in a file or at `s3://BUCKET/KEY`. Raises `CommandError`."""
+def open_location(
+    location: str, options: StoreOptions, identities: AgeIdentities | None
+) -> Iterator[BinaryIO]:
+    """Opens the snapshot in a file or at `s3://BUCKET/KEY`, and decrypts it. Raises `CommandError`."""
     is_remote = location.startswith("s3://")
     with file_errors("Error opening snapshot file", location):
         file = tempfile.TemporaryFile() if is_remote else Path(location).open("rb")  # noqa: SIM115 - closed below
@@ -43,7 +47,30 @@ def open_location(location: str, options: StoreOptions) -> Iterator[BinaryIO]:
             with error_prefix("Error downloading snapshot", ProconsulError, OSError):
                 S3Store(_bucket(options, folder)).download(name, file)
                 file.seek(0)
-        yield file
+        with file_errors("Error reading snapshot file", location):
+            archive = decrypted(file, identities)
+        yield archive
+
+
+def decrypted(file: BinaryIO, identities: AgeIdentities | None) -> BinaryIO:
+    """Returns the plain archive in a file or a pipe. Raises `CommandError` and `OSError`.
+
+    An encrypted one is authenticated as a whole, and kept only in memory.
+    """
+    if not file.seekable():
+        file = io.BytesIO(file.read())
+    if identities is None:
+        if is_encrypted(file):
+            raise CommandError(
+                "The snapshot is encrypted: name the file with the private key in -decrypt-with"
+            )
+        return file
+    if not is_encrypted(file):
+        raise CommandError(
+            "The snapshot is damaged, or is not encrypted. For a plain one, leave -decrypt-with out"
+        )
+    with error_prefix("Error decrypting snapshot", AgeError):
+        return io.BytesIO(identities.decrypt(file))
 
 
 def locate(location: str, options: StoreOptions) -> SnapshotSchedule:

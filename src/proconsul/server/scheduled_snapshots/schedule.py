@@ -52,7 +52,8 @@ class ScheduleState(Struct, frozen=True):
     def due_in_s(self, schedule: SnapshotSchedule, now_s: float) -> float:
         """Returns the time from `now_s` (Unix time) until the next snapshot, which is 0 if it is due."""
         has_moved = not self.last or self.last.location.rpartition("/")[0] != schedule.location
-        if has_moved or self.is_restored or self.taken_s > now_s + CLOCK_SKEW_S:
+        has_new_keys = self.last and self.last.encrypted_to != schedule.encrypt_to
+        if has_moved or has_new_keys or self.is_restored or self.taken_s > now_s + CLOCK_SKEW_S:
             return 0.0
         return max(self.taken_s + schedule.interval_s - now_s, 0.0)
 
@@ -117,6 +118,7 @@ class ScheduledSnapshots:
             failures=state.failures,
             reason=state.reason,
             remedy=state.remedy,
+            encrypt_to=schedule.encrypt_to,
         )
 
     def _now_s(self) -> float:
@@ -187,6 +189,8 @@ class ScheduledSnapshots:
                 time=rfc3339(taken_s) or "",
                 index=index,
                 size_bytes=result.size,
+                encrypted_to=schedule.encrypt_to,
+                is_on_network_mount=result.is_on_network_mount,
             )
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
             log.info("saved and verified a scheduled snapshot: %s", location)

@@ -1,11 +1,13 @@
-"""The worker process: checks an archive, stores it, and then deletes old snapshots."""
+"""The worker process: checks an archive, encrypts and stores it, and then deletes old snapshots."""
 
 from __future__ import annotations
 
 import os
 import signal
 import sys
+import tempfile
 from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
@@ -16,6 +18,8 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.operator.scheduled_snapshots import DIGEST_CHARS, SnapshotName
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+from proconsul.runtime import portable
+from proconsul.runtime.age import AgeError, AgeRecipients
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
 from proconsul.server.scheduled_snapshots.stores import (
     DirectoryStore,
@@ -44,26 +48,41 @@ def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
     try:
         index = read_archive(archive, None).index
         archive.seek(0)
-        sha256 = sha256_of(archive)
-        size = archive.tell()
-        taken = datetime.fromtimestamp(int(job.taken_s), UTC)
-        name = SnapshotName(
-            taken=taken,
-            raft_index=index,
-            datacenter=job.datacenter,
-            series=job.series,
-            digest=sha256[:DIGEST_CHARS],
-        )
-        store = open_store(job.schedule, job.data_dir)
-        store.save(name, archive, sha256)
-        saved = JobResult(name.file, size)
+        with _file_to_store(archive, job.schedule) as file:
+            sha256 = sha256_of(file)
+            size = file.tell()
+            taken = datetime.fromtimestamp(int(job.taken_s), UTC)
+            name = SnapshotName(
+                taken=taken,
+                raft_index=index,
+                datacenter=job.datacenter,
+                series=job.series,
+                digest=sha256[:DIGEST_CHARS],
+                is_encrypted=bool(job.schedule.encrypt_to),
+            )
+            store = open_store(job.schedule, job.data_dir)
+            store.save(name, file, sha256)
+        is_mounted = job.schedule.s3 is None and portable.is_network_mount(job.schedule.path)
+        saved = JobResult(name.file, size, is_on_network_mount=is_mounted)
         yield saved
         damaged = prune(store, name, job.schedule.retain)
         yield replace(saved, damaged=tuple(old.file for old in damaged[:_DAMAGED_MAX]))
     except StoreError as error:
         yield saved.failed(error.finding)
-    except (ArchiveError, OSError) as error:
+    except (AgeError, ArchiveError, OSError) as error:
         yield saved.failed(causes.SCRATCH_FAILS.found(str(error)))
+
+
+@contextmanager
+def _file_to_store(archive: BinaryIO, schedule: SnapshotSchedule) -> Iterator[BinaryIO]:
+    """Yields the archive, or its encrypted copy if there are public keys."""
+    if not schedule.encrypt_to:
+        yield archive
+        return
+    with tempfile.TemporaryFile(dir=schedule.local_scratch_path or None) as encrypted:
+        AgeRecipients(schedule.encrypt_to).encrypt(archive, encrypted)
+        encrypted.seek(0)
+        yield encrypted
 
 
 def prune(store: SnapshotStore, newest: SnapshotName, retain: int) -> list[SnapshotName]:

@@ -14,6 +14,7 @@ from proconsul.diagnostics.overview.server_rows import Overview, ServerRow
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
 from proconsul.settings.snapshots import SnapshotSchedule
+from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
 
 
 def load(block: str, role: str = "-server") -> Loaded:
@@ -43,6 +44,9 @@ def test_credentials_are_not_shown() -> None:
     [
         ('snapshot { interval="0" }', "interval"),
         ("snapshot { retain=-1 }", "retain"),
+        (f'snapshot {{ encrypt_to=["{PUBLIC_KEY}", "{PRIVATE_KEY}"] }}', "encrypt_to"),
+        (f'snapshot {{ encrypt_to=["{PUBLIC_KEY[:-1]}"] }}', "encrypt_to"),
+        ('snapshot { encrypt_to=[""] }', "encrypt_to"),
         ('local_storage { path="s3://b" }', "path"),
         ('local_storage { path="raft/snapshots" }', "path"),
         ('local_storage { path="/b" } aws_storage { s3_bucket="b" }', "path"),
@@ -89,3 +93,35 @@ def test_a_leader_without_a_schedule_is_named() -> None:
         "snapshots-overdue",
         "snapshots-unscheduled",
     ]
+
+
+@pytest.mark.parametrize(("used", "due_in_s"), [((), 0), (("old",), 0), ((PUBLIC_KEY,), 3600)])
+def test_one_is_due_when_the_keys_change(used: tuple[str, ...], due_in_s: int) -> None:
+    schedule = load(f'snapshot {{ encrypt_to=["{PUBLIC_KEY}"] }}').config.snapshot_agent
+    last = SavedSnapshot("/d/snapshots/file", "s1", "", 1, 1, encrypted_to=used)
+    assert ScheduleState(taken_s=1e9, last=last).due_in_s(schedule, 1e9) == due_in_s
+
+
+@pytest.mark.parametrize(
+    ("location", "with_key", "named"),
+    [
+        ("s3://b", [], "s1 or s2"),
+        ("s3://b", ["s1"], "s2"),
+        ("s3://b", ["s1", "s2"], ""),
+        ("/nfs", [], "s1 or s2"),
+        ("/local", [], ""),
+        ("/local", ["s1"], "s2"),
+    ],
+)
+def test_servers_whose_plain_snapshots_leave_the_machine_are_named(
+    location: str, with_key: list[str], named: str
+) -> None:
+    last = SavedSnapshot("/nfs/file", "s1", "", 1, 1, is_on_network_mount=True)
+    rows = []
+    for node in ("s1", "s2"):
+        keys = (PUBLIC_KEY,) if node in with_key else ()
+        report = SnapshotsReport(location, 3600, 30, last, encrypt_to=keys)
+        rows.append(ServerRow(node, "", "", True, True, State.WORKS, "1", snapshots=report))
+    overview = Overview("dc1", leader="s1", voters=3, servers=rows, snapshots=rows[0].snapshots)
+    found = [(item.cause, item.reason.partition(" while ")[2]) for item in advise(overview)]
+    assert found == ([("snapshots-unencrypted", f"{named} leads.")] if named else [])

@@ -14,16 +14,19 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
+import pyrage
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
+from proconsul.runtime import portable
 from proconsul.server.scheduled_snapshots import stores
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
 from proconsul.server.scheduled_snapshots.worker import work
 from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.wire.raft import Configuration
+from tests.support.age_keys import PUBLIC_KEY
 
 SERIES = "0123abcd"
 KEYS = {"access_key_id": "key-SECRET", "secret_access_key": "SECRET", "session_token": "my-SECRET"}
@@ -36,9 +39,15 @@ def archive() -> bytes:
 
 
 def save(
-    path: Path, at_s: int, retain: int = 0, dc: str = "dc1", series: str = SERIES, data: bytes = b""
+    path: Path,
+    at_s: int,
+    retain: int = 0,
+    dc: str = "dc1",
+    series: str = SERIES,
+    data: bytes = b"",
+    **settings: Any,
 ) -> JobResult:
-    schedule = SnapshotSchedule(path=str(path), retain=retain)
+    schedule = SnapshotSchedule(path=str(path), retain=retain, **settings)
     job = SnapshotJob(schedule, dc, series, at_s, -1, str(path))
     return list(work(job, io.BytesIO(data or archive())))[-1]
 
@@ -78,6 +87,51 @@ def test_retention_keeps_the_newest_good_ones_and_all_foreign_files(
         good.append(path / save(path, 10**5, retain).file)
         assert [file for file in good if file.exists()] == good[-retain:]
         assert all(file.exists() for file in foreign)
+
+
+def test_each_private_key_reads_an_encrypted_snapshot_and_nothing_else_is_left(
+    tmp_path: Path,
+) -> None:
+    keys = [pyrage.x25519.Identity.generate() for _ in range(2)]
+    public = tuple(str(key.to_public()) for key in keys)
+    result = save(tmp_path, 1, encrypt_to=public, local_scratch_path=str(tmp_path))
+    (file,) = tmp_path.iterdir()
+    assert (file.name, file.suffix, file.stat().st_size) == (result.file, ".age", result.size)
+    assert [pyrage.decrypt(file.read_bytes(), [key]) for key in keys] == [archive()] * 2
+
+
+def test_only_intact_encrypted_snapshots_displace_plain_ones(tmp_path: Path) -> None:
+    plain = tmp_path / save(tmp_path, 1).file
+    damaged = tmp_path / save(tmp_path, 2, encrypt_to=(PUBLIC_KEY,)).file
+    damaged.write_bytes(damaged.read_bytes()[:-1])
+    third = save(tmp_path, 3, retain=2, encrypt_to=(PUBLIC_KEY,))
+    assert (third.damaged, plain.exists()) == ((damaged.name,), True)
+    fourth = save(tmp_path, 4, retain=2, encrypt_to=(PUBLIC_KEY,))
+    assert sorted(os.listdir(tmp_path)) == [third.file, fourth.file]
+
+
+def test_nothing_is_stored_or_deleted_if_the_last_encrypted_bytes_cannot_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class FullDisk(io.BytesIO):
+        write = failing(errno.ENOSPC)
+
+    good = save(tmp_path, 1).file
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda **_: FullDisk())
+    assert "No space" in save(tmp_path, 2, retain=1, encrypt_to=(PUBLIC_KEY,)).reason
+    assert os.listdir(tmp_path) == [good]
+
+
+@pytest.mark.parametrize("kind", ["nfs4", "cifs", "fuse.s3fs"])
+def test_a_network_mount_is_recognised(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    share = rf"{tmp_path}/my\040share"
+    mounts = f"a / ext4 rw\nb {share} autofs rw\nc {share} {kind} rw\nd {share}/disk xfs rw\n"
+    monkeypatch.setattr(portable, "_read_proc", lambda _: mounts)
+    (tmp_path / "link").symlink_to("my share")
+    names = ["my share", "link/below", "my share/disk", "my share2"]
+    assert [name for name in names if save(tmp_path / name, 1).is_on_network_mount] == names[:2]
 
 
 def test_only_the_own_interrupted_files_are_deleted(tmp_path: Path) -> None:

@@ -41,6 +41,16 @@ UNSCHEDULED = Cause(
     "Some servers take no snapshots while they lead.",
     investigate("run proconsul with the same `snapshot_agent` settings on every server"),
 )
+UNENCRYPTED = Cause(
+    "snapshots-unencrypted",
+    Component.SNAPSHOTS,
+    Severity.WARNING,
+    "Snapshots leave the machine unencrypted, or only some servers encrypt them.",
+    investigate(
+        "create a key with `age-keygen` on another machine, add its public key to"
+        " `snapshot_agent.snapshot.encrypt_to` on every server, and reload them"
+    ),
+)
 ARCHIVE_SLOW = Cause(
     "snapshot-archive-slow",
     Component.SNAPSHOTS,

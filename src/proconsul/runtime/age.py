@@ -1,0 +1,119 @@
+"""Encrypts files to public keys in the age format (https://age-encryption.org/v1), with pyrage.
+
+Keys are those of `age-keygen`, or SSH keys. Passphrases and plugins are not supported. All calls block, and
+load the library. No error quotes a key, since a private one may have been given by mistake.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import IO, Any
+
+from proconsul.util.errors import ProconsulError
+
+_HEADERS = (b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE-----")
+_PEM = "-----BEGIN "
+
+
+class AgeError(ProconsulError):
+    """A key is invalid or wrong, or a file is damaged."""
+
+
+def is_encrypted(file: IO[bytes]) -> bool:
+    """Returns True if a binary or armored age file begins at the current position, which it keeps."""
+    position = file.tell()
+    start = file.read(max(map(len, _HEADERS)))
+    file.seek(position)
+    return start.startswith(_HEADERS)
+
+
+def is_private_key(text: str) -> bool:
+    """Returns True if the string seems to contain a private key, so that no message may quote it."""
+    return "AGE-SECRET-KEY-" in text.upper() or _PEM in text
+
+
+def key_lines(text: str) -> list[str]:
+    """Returns the lines of a file of keys, without comments and empty lines."""
+    return [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
+
+
+class AgeRecipients:
+    """Public keys. Each of their private keys can decrypt a file alone."""
+
+    def __init__(self, keys: Iterable[str]) -> None:
+        """Raises `AgeError` if there is no key, or an invalid one."""
+        self._keys = [_recipient(key.strip(), number) for number, key in enumerate(keys, 1)]
+        if not self._keys:
+            raise AgeError("there is no public key")
+
+    def encrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
+        """Encrypts the rest of `source` into a buffered file. Raises `AgeError` and `OSError`."""
+        import pyrage
+
+        writer = _CheckedWriter(target)
+        try:
+            pyrage.encrypt_io(source, writer, self._keys)
+        except pyrage.EncryptError as error:
+            raise writer.error or AgeError(str(error)) from None
+        if writer.error:
+            raise writer.error
+        target.flush()
+
+
+def _recipient(key: str, number: int) -> Any:
+    import pyrage
+
+    if is_private_key(key):
+        raise AgeError(f"key {number} is a private key")
+    if "\n" in key:  # the library would take all further SSH keys for a comment
+        raise AgeError(f"key {number} has several lines")
+    kind = pyrage.ssh if key.startswith("ssh-") else pyrage.x25519
+    try:
+        return kind.Recipient.from_str(key)
+    except (pyrage.RecipientError, UnicodeError):
+        raise AgeError(f"key {number} is not a public X25519, ssh-ed25519 or ssh-rsa key") from None
+
+
+class _CheckedWriter:
+    """Records a failed write, because pyrage ignores the failure of its last one."""
+
+    def __init__(self, target: IO[bytes]) -> None:
+        self._target = target
+        self.error: OSError | None = None
+
+    def write(self, data: bytes) -> int:
+        try:
+            return self._target.write(data)
+        except OSError as error:
+            self.error = error
+            raise
+
+    def flush(self) -> None:
+        """Does nothing, since `encrypt` flushes the file."""
+
+
+class AgeIdentities:
+    """Private keys, which are kept only in memory."""
+
+    def __init__(self, text: str) -> None:
+        """Parses a file of `age-keygen` with one or more keys, or an SSH key. Raises `AgeError`."""
+        import pyrage
+
+        try:
+            if text.startswith(_PEM):
+                self._keys = [pyrage.ssh.Identity.from_buffer(text.encode())]
+            else:
+                self._keys = list(map(pyrage.x25519.Identity.from_str, key_lines(text)))
+        except pyrage.IdentityError:
+            self._keys = []
+        if not self._keys:
+            raise AgeError("expected a private X25519 or SSH key without a passphrase")
+
+    def decrypt(self, source: IO[bytes]) -> bytes:
+        """Returns the content once all of it is authenticated. Raises `AgeError` and `OSError`."""
+        import pyrage
+
+        try:
+            return bytes(pyrage.decrypt(source.read(), self._keys))
+        except pyrage.DecryptError as error:
+            raise AgeError(f"the key is wrong, or the file is damaged ({error})") from None
