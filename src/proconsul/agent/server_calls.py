@@ -72,14 +72,14 @@ class ServerCalls:
 
     async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Returns the response of a server. Raises `ProconsulError`."""
-        self._admit()
+        self._admit(method)
         response = await self._send(method, request, encode(request), self._clock())
         return await decode_response(method, response, request)
 
     async def fetch(
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
     ) -> tuple[ResponseT, bytes]:
-        self._admit()
+        self._admit(method)
         response = await self._send(method, request, body, self._clock())
         etag = etag_of(method.name, body, [response])
         return await decode_response(method, response, request), etag
@@ -112,9 +112,9 @@ class ServerCalls:
             send = partial(self._send, read.method, request, read.body, began, first)
             _ = self._scope.spawn("revalidate", throttle(report(send, done)))
 
-    def _admit(self) -> None:
+    def _admit(self, method: Method) -> None:
         self._metrics.incr("consul.client.rpc", 1)
-        self._limit.admit()
+        self._limit.admit(method)
 
     def _choose(self, now: float, *, for_leader: bool, is_stale: bool = False) -> ServerMeta | None:
         if is_stale and (replica := self._router.read_replica()):

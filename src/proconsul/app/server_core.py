@@ -68,7 +68,7 @@ class ServerCore:
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Does the same as `call`, but refuses calls above the limits for clients."""
-        self.limit.admit()
+        self.limit.admit(method)
         self._request_limits.admit(method)
         return self.server.call(method, request)
 
@@ -78,7 +78,7 @@ class ServerCore:
             return None
         response = self.server.try_call(method, request)
         if response is not None:  # else `rpc` follows, and counts the call
-            self.limit.admit()
+            self.limit.admit(method)
         return response
 
     def counts_calls(self) -> bool:

@@ -13,13 +13,14 @@ from collections.abc import Callable, Collection
 
 from proconsul.domain.errors import RetryElsewhereError, RetryLaterError
 from proconsul.net.stream import UNFINISHED_BYTES_MAX, Holder
+from proconsul.rpc.allowance import CallAllowance
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.runtime.budget import ByteBudget
 from proconsul.settings.limits import Limits, Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
-from proconsul.util.throttle import Throttle, TokenBucket
+from proconsul.util.throttle import Throttle
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -109,8 +110,8 @@ class RequestLimits:
         self._is_leader = is_leader
         self._lines = Throttle()
         self._rates = rates
-        self._reads = _bucket(rates.read_rate)
-        self._writes = _bucket(rates.write_rate)
+        self._reads = _allowance(rates.read_rate)
+        self._writes = _allowance(rates.write_rate)
 
     @property
     def enabled(self) -> bool:
@@ -121,9 +122,9 @@ class RequestLimits:
         """Applies new limits. A limit that did not change keeps its count."""
         old, self._rates = self._rates, rates
         if old.read_rate != rates.read_rate:
-            self._reads = _bucket(rates.read_rate)
+            self._reads = _allowance(rates.read_rate)
         if old.write_rate != rates.write_rate:
-            self._writes = _bucket(rates.write_rate)
+            self._writes = _allowance(rates.write_rate)
 
     def admit(self, method: Method, source: tuple[str, int] | None = None) -> None:
         """Counts a call. `source` is the caller's address, or None for this agent.
@@ -133,7 +134,8 @@ class RequestLimits:
         if not self.enabled or not method.is_rate_limited:
             return
         now = asyncio.get_running_loop().time()
-        if (self._reads if method.is_read else self._writes).take(now):
+        allowance = self._reads if method.is_read else self._writes
+        if allowance.take(now, controls_access=method.controls_access):
             return
         kind = "global/read" if method.is_read else "global/write"
         mode = self._rates.mode
@@ -154,5 +156,5 @@ class RequestLimits:
         raise RetryElsewhereError
 
 
-def _bucket(rate: float) -> TokenBucket:
-    return TokenBucket(rate, int(rate) * BURST_S)
+def _allowance(rate: float) -> CallAllowance:
+    return CallAllowance(rate, int(rate) * BURST_S)

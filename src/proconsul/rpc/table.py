@@ -35,6 +35,11 @@ BRANCH_SEPARATOR = "@"
 """A follower forwards the request of a branch to its leader as `<method>@<branch>`. A server that knows no
 branches finds no such method."""
 
+_ACCESS_SERVICES = frozenset((
+    "ACL", "AgentCA", "ConfigEntry", "ConnectCA", "Federation", "Intention", "Invitation", "Machines",
+    "Peering",
+))  # fmt: skip
+
 
 class Routing(Enum):
     """Which server answers."""
@@ -162,6 +167,11 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """True if the server's limits for values and transactions apply to a request, too."""
     lists_own_links: bool = False
     """True if any token may send a long request, because it lists the token's policies or roles."""
+
+    @property
+    def controls_access(self) -> bool:
+        """True if a revocation may need it, so that it has a reserve beyond the limits of rates."""
+        return self.name.partition(".")[0] in _ACCESS_SERVICES
 
     @override
     def __repr__(self) -> str:

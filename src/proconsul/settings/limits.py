@@ -25,7 +25,7 @@ class Rates(SettingGroup, frozen=True):
     """On servers: `disabled`, `permissive` or `enforcing`. `permissive` counts and logs (DEBUG) requests
     beyond the rates. `enforcing` refuses them: with 429 if another server may answer, which a client agent
     tries by itself, and with 503 for writes at the leader. Calls of `operator` and `status` are never
-    refused."""
+    refused, and those that control access have [a reserve](divergence.md#limits)."""
     read_rate: float = -1.0
     """The reads per second of one server. A negative rate is no limit, and 0 refuses all."""
     write_rate: float = -1.0
@@ -49,7 +49,8 @@ class Limits(SettingGroup, frozen=True):
     rpc_rate: Annotated[
         float, Setting(default_if=is_not_positive, reloadable=True, debug="RPCRateLimit")
     ] = -1.0
-    """The calls per second that this agent makes to servers. Further ones get 429. 0 or less is no limit."""
+    """The calls per second that this agent makes to servers. Further ones get 429. 0 or less is no limit.
+    Calls that control access have [a reserve](divergence.md#limits)."""
     rpc_max_burst: Annotated[int, Setting(default_if=is_not_positive, reloadable=True)] = 1000
     """How many of these calls may come in a burst."""
     kv_max_value_size: Annotated[int, Setting(rule=_SIZE)] = 512 * 1024

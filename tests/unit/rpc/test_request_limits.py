@@ -45,6 +45,13 @@ async def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_togethe
 
 
 @pytest.mark.virtual_time
+async def test_calls_that_control_access_have_a_limited_reserve() -> None:
+    server = Limited(Rates("enforcing", read_rate=10, write_rate=5))
+    assert server.admitted(methods.KVS_APPLY) == 50
+    assert server.admitted(methods.ACL_TOKEN_DELETE) == 50
+
+
+@pytest.mark.virtual_time
 async def test_a_permissive_server_refuses_nothing_and_logs_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
