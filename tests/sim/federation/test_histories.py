@@ -115,7 +115,7 @@ def test_a_disk_with_the_wrong_past_costs_no_write_and_no_call(text: str) -> Non
     ],
 )
 def test_the_federation_is_whole_again_after_a_random_history(seed: int) -> None:
-    outcome = play(generate(seed))
+    outcome = play(generate(seed).with_random_features())
     if outcome.failure:
         pytest.fail(outcome.report(), pytrace=False)
 
@@ -136,7 +136,8 @@ def test_every_kind_of_step_has_a_budget() -> None:
 
 
 def test_the_text_in_a_report_repeats_the_history() -> None:
-    assert History.parse(str(generate(1))) == generate(1)
+    for history in (generate(1), generate(1).with_random_features()):
+        assert History.parse(str(history)) == history
 
 
 @pytest.mark.extended

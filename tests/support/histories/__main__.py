@@ -15,23 +15,25 @@ from tests.support.histories.runner import play
 
 
 def shrink(failed: Outcome) -> Outcome:
-    """Leaves out each step without which the history still fails in a similar way."""
+    """Leaves out each step and feature without which the history still fails in a similar way."""
 
     def symptom(outcome: Outcome) -> str:
         return re.sub(r"\w*\d", "", outcome.failure)[:40]
 
-    for index in reversed(range(len(failed.history.steps))):
-        steps = failed.history.steps
-        shorter = play(replace(failed.history, steps=steps[:index] + steps[index + 1 :]))
-        if symptom(shorter) == symptom(failed):
-            failed = shorter
+    for part in ("steps", "features"):
+        for index in reversed(range(len(getattr(failed.history, part)))):
+            items = getattr(failed.history, part)
+            shorter = play(replace(failed.history, **{part: items[:index] + items[index + 1 :]}))
+            if symptom(shorter) == symptom(failed):
+                failed = shorter
     return failed
 
 
-def _histories(arguments: list[str]) -> Iterator[History]:
+def _histories(arguments: list[str], *, is_plain: bool) -> Iterator[History]:
     for text in arguments:
         if seeds := re.fullmatch(r"(\d+)(?:\+(\d+))?", text):
-            yield from (generate(int(seeds[1]) + n) for n in range(int(seeds[2] or 1)))
+            plain = (generate(int(seeds[1]) + n) for n in range(int(seeds[2] or 1)))
+            yield from plain if is_plain else map(History.with_random_features, plain)
         else:
             yield History.parse(text)
 
@@ -40,9 +42,10 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.support.histories", description=__doc__)
     parser.add_argument("histories", nargs="+", help="SEED, SEED+COUNT, or the text of a history")
     parser.add_argument("--shrink", action="store_true", help="shorten the histories that fail")
+    parser.add_argument("--plain", action="store_true", help="draw no optional features for seeds")
     options = parser.parse_args()
     failures = 0
-    for history in _histories(options.histories):
+    for history in _histories(options.histories, is_plain=options.plain):
         started = time.process_time()
         outcome = play(history)
         print(
@@ -51,6 +54,7 @@ def main() -> int:
             f" {outcome.impossible} impossible, {outcome.counts},"
             f" excuses: {', '.join(outcome.excuses) or 'none'},"
             f" {outcome.switches} detours timed, {outcome.lasting} links left broken,"
+            f" features: {', '.join(history.features) or 'none'},"
             f" remedies: {', '.join(outcome.remedies) or 'none'}",
             flush=True,
         )

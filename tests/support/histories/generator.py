@@ -9,7 +9,9 @@ will succeed, so later ones may be refused or have no effect.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+from tests.support.everything.options import OPTIONS
 
 SHAPES = {
     "single": ("server,gateway",),
@@ -99,15 +101,25 @@ class History:
     """Each may end with ":relay", ":spoke", or several of `SITE_OPTIONS`."""
     steps: tuple[str, ...]
     """Each ends with the seconds that pass after it, as in "cut dc1 b2 +5"."""
+    features: tuple[str, ...] = ()
+    """The names of the `OPTIONS` that are on. In the text they follow the shapes, as in "+audit"."""
 
     def __str__(self) -> str:
-        return "; ".join((f"{self.seed} {' '.join(self.shapes)}", *self.steps))
+        head = str(self.seed), *self.shapes, *(f"+{name}" for name in self.features)
+        return "; ".join((" ".join(head), *self.steps))
 
     @classmethod
     def parse(cls, text: str) -> History:
         head, *steps = (part.strip() for part in text.split(";"))
-        seed, *shapes = head.split()
-        return cls(int(seed), tuple(shapes), tuple(steps))
+        layout, *features = head.split(" +")
+        seed, *shapes = layout.split()
+        return cls(int(seed), tuple(shapes), tuple(steps), tuple(features))
+
+    def with_random_features(self) -> History:
+        """Returns the same steps with features that follow from the seed. Each has a chance of one half."""
+        names = (name for name, option in OPTIONS.items() if not option.is_layout)
+        drawn = (name for name in names if random.Random(f"{self.seed} {name}").random() < 0.5)
+        return replace(self, features=tuple(drawn))
 
     def layout(self) -> dict[str, dict[str, str]]:
         """Returns the roles by datacenter and machine."""

@@ -80,6 +80,8 @@ def calls_follow(ledger: Ledger, action: str) -> None:
         for (web, _), (_, api) in pairs:
             is_right = web.calls(api) == (action == "allow")
             assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
+        for source, passes in ledger.outsiders.items():
+            assert passes() == (action == "allow"), f"{source} does not follow '{action}'"
         return True
 
     ledger.set_intention(action)

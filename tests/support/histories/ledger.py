@@ -74,6 +74,8 @@ class Ledger:
         self.expulsions: list[Expulsion] = []
         self.services: dict[str, tuple[Service, Service]] = {}
         """The caller "web" and the called "api" of each datacenter."""
+        self.outsiders: dict[str, Callable[[], bool]] = {}
+        """By the source in its intention: makes a call from the edge or the peer, and says if it passes."""
         self.withdrawn: dict[AddedService, set[Machine]] = {}
         """Services whose name was withdrawn, with the servers that must know of it."""
         self.changing: dict[Machine, str] = {}
@@ -146,8 +148,9 @@ class Ledger:
             self.policies = set()
 
     def set_intention(self, action: str = "allow") -> None:
-        """Allows or denies the calls from every "web" to "api"."""
-        for source in ("web", "branches:web") if self.federation.branches else ("web",):
+        """Allows or denies the calls from every "web" and outsider to "api"."""
+        sources = ("web", "branches:web") if self.federation.branches else ("web",)
+        for source in (*sources, *self.outsiders):
             self.federation.server().run(f"intention create -replace -{action} {source} api")
         self.lacks_intention = False
 

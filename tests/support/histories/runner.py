@@ -16,6 +16,7 @@ from tests.support.histories.disk_steps import DiskSteps
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, SITE_SEEDS, History
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.optional import OptionalFeatures
 from tests.support.histories.outcome import Outcome
 from tests.support.histories.refusals import Circumstances, Impossible, is_expected
 from tests.support.histories.routes import RETURN_S, SWITCH_S
@@ -40,6 +41,7 @@ SPREAD_S = 5
 def play(history: History) -> Outcome:
     outcome = Outcome(history)
     with simulate(history.seed) as federation:
+        federation.options = history.features
         run = _Run(federation, outcome)
         try:
             run.build()
@@ -73,6 +75,7 @@ class _Run:
             SharedService if outcome.history.seed >= LATER_SEEDS else Service,
         )
         self._steps = Steps(self._ledger, self._operator)
+        self._optional = OptionalFeatures(self._ledger)
         self._has_faults = False
         self._pruned = 0
         self._routes = self._operator.routes
@@ -109,6 +112,7 @@ class _Run:
         outcome.counts = {"operations": completed, "pruned": self._pruned, **self._budgets.counts}
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.counts |= self._sites.counts if self._sites else {}
+        outcome.counts["peerings"] = self._optional.peerings
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:
@@ -148,6 +152,7 @@ class _Run:
                 relays.append(datacenter)
                 self._steps.relays(*relays)
         self._operator.deploy_services()
+        self._optional.converge()
         self._ledger.set_intention()
         for datacenter in history.declared("spoke"):
             self._steps.spoke(datacenter)
@@ -260,6 +265,7 @@ class _Run:
         with suppress(AssertionError):
             assert all(machine.units and machine.is_ready() for machine in ledger.machines)
             self._operator.deploy_services()
+            self._optional.converge()
             ledger.set_intention()
             invariants.status_is_green(ledger)
             self._note("    settled")
@@ -344,5 +350,6 @@ class _Run:
         invariants.withdrawals_hold(ledger)
         self._operator.remove_withdrawn()
         self._operator.deploy_services()
+        self._optional.converge()
         invariants.calls_follow(ledger, "allow")
         invariants.status_is_green(ledger)

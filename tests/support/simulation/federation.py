@@ -74,10 +74,14 @@ class Federation:
         self.spokes: set[str] = set()
         """Their firewalls let only `relays` through, in both directions."""
         self.branches: set[str] = set()
+        self.peers: set[str] = set()
+        """Other clusters, whose gateways all firewalls admit."""
         self._incarnations: dict[str, int] = {}
         self.broken_links: set[tuple[str, str]] = set()
         """No machine of the first datacenter can dial the second one."""
         self.lan_ports = set(LAN_PORTS)
+        self.options: tuple[str, ...] = ()
+        """The optional features whose settings each machine gets after `setup`."""
         self._serials = count(1)
 
     def __getitem__(self, name: str) -> Machine:
@@ -145,7 +149,7 @@ class Federation:
     def has_link(self, source: str, target: str) -> bool:
         """Returns True unless the link is broken, or closed as in docs/how-to/relays.md."""
         pair = source, target
-        is_open = self.spokes.isdisjoint(pair) or not self.relays.isdisjoint(pair)
+        is_open = self.spokes.isdisjoint(pair) or not (self.relays | self.peers).isdisjoint(pair)
         return is_open and pair not in self.broken_links
 
     def cut_link(self, source: str, target: str, *, both: bool = True) -> None:

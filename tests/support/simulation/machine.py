@@ -25,6 +25,7 @@ import dns.rcode
 
 from proconsul.net import tcp
 from proconsul.util.errors import ProconsulError
+from tests.support.everything.options import write_settings
 from tests.support.simulation.commands import Result, run_blocking, run_command
 from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.kernel import Process
@@ -229,6 +230,8 @@ class Machine(Host):
         for unit, start in (("agent", "agent"), ("gateway", "connect envoy")):
             if line := re.search(rf"^ +\S*proconsul ({start} .*)", result.output, re.MULTILINE):
                 self.units[unit] = shlex.split(line[1])
+        if self.federation.options and result:
+            write_settings(self.federation.options, self.directory, is_server=self.is_server)
         self.power_on()
 
     def is_ready(self) -> bool:

@@ -21,7 +21,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import cache
 from types import FunctionType, ModuleType, SimpleNamespace
@@ -33,6 +33,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from proconsul.agent.services import resumption
 from proconsul.app import agent
 from proconsul.app.invitation import enrol_once
+from proconsul.audit.sink import AuditFileSink
 from proconsul.cluster.peer_admission import datacenters_of
 from proconsul.config import sockaddr
 from proconsul.mesh.xds.server import XdsServer
@@ -41,6 +42,7 @@ from proconsul.pki import der
 from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.rpc.forward import Forwarder
 from proconsul.runtime.loops import EventLoop, LoopThread
+from proconsul.server.scheduled_snapshots import worker
 from tests.support.simulation.commands import BlockingSocket, block_on
 from tests.support.simulation.envoy import Envoy
 from tests.support.simulation.kernel import Process, current
@@ -57,6 +59,7 @@ def simulated_system(rng: random.Random) -> Iterator[None]:
                 patch.delenv(name)
         for replace in (_clocks, _certificate_clock, _threads, _sockets, _disks, _programs):
             replace(patch)
+        _audit_log(patch)
         _intruders(patch)
         _randomness(patch, rng)
         with _calendar(), _async_generators():
@@ -186,6 +189,21 @@ def _threads(patch: pytest.MonkeyPatch) -> None:
     # These two concern the memory of the real process.
     patch.setattr(f"{runtime}.memory.freeze_after_start", _nothing)
     patch.setattr("proconsul.telemetry.runtime_metrics.RuntimeMetrics.run", _no_work)
+
+
+def _audit_log(patch: pytest.MonkeyPatch) -> None:
+    """Writes each line immediately, since the sink's thread would not follow the virtual time."""
+    put = AuditFileSink.put
+
+    def write(sink: AuditFileSink, line: bytes, *, has_priority: bool) -> None:
+        put(sink, line, has_priority=has_priority)
+        if type(process := current()) is Process and process.is_alive:
+            with suppress(OSError):
+                sink._write_batch()
+            sink._file.close()
+
+    patch.setattr(AuditFileSink, "open", _nothing)
+    patch.setattr(AuditFileSink, "put", write)
 
 
 @contextmanager
@@ -320,6 +338,12 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
         create_server(server, *args, **options)
         current().host.xds = current(), server.shared.watch
 
+    async def run_snapshot_job(job: Any) -> Any:
+        with open(job.archive_fd, "rb", closefd=False) as archive:  # noqa: ASYNC230 - it takes no virtual time
+            archive.seek(0)
+            return list(worker.work(job, archive))[-1]
+
+    patch.setattr("proconsul.server.scheduled_snapshots.schedule.run_job", run_snapshot_job)
     patch.setattr(agent, "run", run_agent)
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)

@@ -70,7 +70,7 @@ class Service:
         machine = self.machine
         address = ("127.0.0.1", self._port())
         if machine.is_on and not machine.port_at("tcp", address):
-            machine.listen(Process(machine), "tcp", address, lambda: _Application(self.response))
+            machine.listen(Process(machine), "tcp", address, lambda: Application(self.response))
 
 
 class AddedService(Service):
@@ -119,7 +119,7 @@ class SharedService(AddedService):
         return "" if self.machine.datacenter in self.machine.federation.branches else "-shared"
 
 
-class _Application(asyncio.Protocol):
+class Application(asyncio.Protocol):
     def __init__(self, response: bytes) -> None:
         self._response = response
 

@@ -1,0 +1,1 @@
+"""The optional features, and one federation in which all of them are on."""
