@@ -152,7 +152,7 @@ def new_forwarder(
     table = EndpointTable(
         [
             Endpoint(methods.KVS_GET, Cost.POINT, get),
-            Endpoint(methods.ACL_TOKEN_LIST, Cost.SCAN, get),
+            Endpoint(methods.ACL_TOKEN_LIST, Cost.POINT, get),
             Endpoint(methods.KVS_APPLY, Cost.WRITE, apply),
             Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, apply),
             Endpoint(methods.STATUS_PING, Cost.POINT, roots, needs_token=False),

@@ -7,19 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from operator import attrgetter
 from typing import Any
 
 from msgspec import UNSET
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.branch_config.entries import entry_for, intention_for
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest, QueryOptions
 from proconsul.federation.branch_copies.captured_tokens import derive_captured_tokens
+from proconsul.federation.branch_copies.token_lists import BranchTokenList, list_for_branches
+from proconsul.reads.query_cache import QueryCache
 from proconsul.rpc import methods
 from proconsul.rpc.methods.branches import ServerGeneration
 from proconsul.rpc.methods.operator import RaftStatsRequest
@@ -27,7 +29,7 @@ from proconsul.rpc.table import Call, Cost, Empty, Endpoint, ResultT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import read, scan
+from proconsul.server.reads import read, scan, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.state.watch import QueryResult
@@ -42,6 +44,7 @@ class BranchCopies:
         self._context = context
         self._store = context.store
         self._acl = context.store.acl
+        self._cache = QueryCache(context.store)
 
     async def anonymous(self, request: r.ACLTokenGetRequest, call: Call) -> r.ACLTokenResponse:
         """Returns the anonymous token whatever the request names, so that a branch cannot test secrets."""
@@ -56,16 +59,17 @@ class BranchCopies:
     async def token_list(
         self, request: r.ACLTokenListRequest, call: Call
     ) -> r.ACLTokenListResponse:
-        def stub(view: BranchAcls, token: t.ACLToken) -> t.ACLTokenListStub | None:
-            copy = None if token.is_expired(self._context.unix_ns()) else view.token(token)
-            return t.stub_of(copy, t.ACLTokenListStub) if copy else None
+        """Waits for a change of global tokens, so that local logins cost the branches nothing."""
+        context = self._context
+        self._view(call)  # It refuses other callers.
 
-        def build(stubs: list[t.ACLTokenListStub]) -> r.ACLTokenListResponse:
-            # The state sorts tokens by their secrets, and that order would reveal their first digits.
-            return r.ACLTokenListResponse(tokens=sorted(stubs, key=attrgetter("accessor_id")))
+        def list_all(_filter: object) -> Steps[QueryResult[BranchTokenList]]:
+            return list_for_branches(self._acl, context.membership.ledger, context.unix_ns())
 
-        rows = partial(self._acl.tokens, local=False, global_=True)
-        return await self._acl_rows(request, call, rows=rows, copy=stub, build=build)
+        shared = partial(self._cache.get, "tokens", QueryOptions(), NOBODY, list_all)
+        listed = await scan(context, request, shared, until_changed=True)
+        stubs = await run_steps(listed.stubs(self._view(call)))
+        return with_meta(context, r.ACLTokenListResponse(tokens=stubs), listed.index)
 
     async def tokens(
         self, request: r.ACLTokenBatchGetRequest, call: Call

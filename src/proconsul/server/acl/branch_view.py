@@ -32,7 +32,7 @@ class BranchAcls:
     def __init__(self, rows: AclQueries, ledger: TokenLedger, branch: str) -> None:
         self._rows = rows
         self._ledger = ledger
-        self._branch = branch
+        self.branch = branch
         self._incarnation = ledger.record.roles.incarnation(branch)
 
     def policy(self, policy: t.ACLPolicy | None) -> t.ACLPolicy | None:
@@ -60,7 +60,7 @@ class BranchAcls:
             return copy.hashed()
         if _is_exposed(token) or not (has_links(copy) or embedded_policy(copy)):
             return None
-        return replace(copy, secret_id=self._derived(token.secret_id)).hashed()
+        return replace(copy, secret_id=self.derive(token.secret_id)).hashed()
 
     def secret(self, secret: str) -> str:
         """Returns what replaces a token in a request to the branch. One without a copy becomes anonymous.
@@ -72,11 +72,11 @@ class BranchAcls:
         token = self._rows.token_by_secret(secret).value
         if _is_exposed(token or t.ACLToken(secret_id=secret)):
             raise PermissionDeniedError(
-                f"the branch {self._branch} could guess the secret of this token:"
+                f"the branch {self.branch} could guess the secret of this token:"
                 " use one whose secret `proconsul acl token create` has generated"
             )
         if token is None:  # replication may reach the branch before it reaches this server
-            return self._derived(secret)
+            return self.derive(secret)
         copy = self.token(token)
         return copy.secret_id if copy else ""
 
@@ -84,13 +84,27 @@ class BranchAcls:
         """Returns True if a token of this datacenter has this secret."""
         return text not in PUBLIC_SECRETS and self._rows.token_by_secret(text).value is not None
 
-    def _derived(self, secret: str) -> str:
-        return derive_secret(secret, self._branch, self._incarnation)
+    def derive(self, secret: str) -> str:
+        """Returns the secret of a token's copy. The caller must have checked that it gets one."""
+        return derive_secret(secret, self.branch, self._incarnation)
+
+    def scopes(self, token: t.ACLToken) -> set[str]:
+        """Returns the datacenters that the token's policies and identities name, also through roles."""
+        stored = self._rows.stored
+        roles = filter(None, (stored(ROLES, link.id) for link in token.roles or ()))
+        grantees: list[t.ACLToken | t.ACLRole] = [token, *roles]
+        names: set[str] = set()
+        for grantee in grantees:
+            names.update(node.datacenter for node in grantee.node_identities or ())
+            policies = [stored(POLICIES, link.id) for link in grantee.policies or ()]
+            for rows in (policies, grantee.service_identities, grantee.templated_policies):
+                names.update(*(row.datacenters or () for row in rows or () if row))
+        return names
 
     def _narrowed(self, grantee: GranteeT) -> GranteeT:
         links = grantee.policies or ()
         policies = [link for link in links if self.policy(self._rows.stored(POLICIES, link.id))]
-        nodes = [node for node in grantee.node_identities or () if node.datacenter == self._branch]
+        nodes = [node for node in grantee.node_identities or () if node.datacenter == self.branch]
         return replace(
             grantee,
             policies=policies or None,
@@ -100,7 +114,7 @@ class BranchAcls:
         )
 
     def _in_scope(self, rows: Iterable[ScopedT]) -> list[ScopedT]:
-        return [row for row in rows if not row.datacenters or self._branch in row.datacenters]
+        return [row for row in rows if not row.datacenters or self.branch in row.datacenters]
 
 
 def translation_for(context: ServerContext, datacenter: str) -> TokenTranslation | None:
