@@ -32,7 +32,7 @@ class _Row(NamedTuple):
 class BranchTokenList(QueryMeta, frozen=True):
     """The global tokens that have not expired."""
 
-    rows: list[_Row] = []
+    rows: tuple[_Row, ...] = ()
     links_index: int = 0
     """The last change of a policy or role. With it, equal lists give each branch equal stubs."""
 
@@ -64,7 +64,7 @@ def list_for_branches(
     index, tokens, watch = yield from acl.tokens(local=False, global_=True)
     # The state sorts tokens by their secrets, and that order would reveal their first digits.
     tokens.sort(key=attrgetter("accessor_id"))
-    rows = list(filter(None, (yield from map_rows(tokens, row))))
+    rows = tuple(filter(None, (yield from map_rows(tokens, row))))
     return QueryResult(index, BranchTokenList(rows=rows, links_index=links_index), watch)
 
 
