@@ -215,10 +215,11 @@ async def test_a_branch_passes_for_nobody_else_whatever_its_ca_signs(tmp_path: P
             assert not await centre.request(evil.issue(stolen, till), own)
             claim = f"x-forwarded-client-cert: By=a;Hash=ab;URI={stolen}\r\n"
             seen = await centre.request(
-                evil.issue(till, dns=[stolen], subject=stolen), own, headers=claim
+                evil.issue(till, dns=["payments"], subject="payments"), own, headers=claim
             )
             assert f";URI={till}\r\n" in seen
             assert stolen not in seen
+            assert "payments" not in seen
         both = evil.issue(uri_of("dc1", "till"), uri_of("shop12", "till"), till)
         file = tmp_path / "resuming.pem"
         file.write_text(both.cert_pem + both.private_key_pem)

@@ -197,12 +197,11 @@ async def test_only_our_gateway_says_which_peer_has_called(tmp_path: Path) -> No
         _, seen = await cluster.fetch(acme.leaf("web"), sni("api", "acme"))
         assert f";URI={stolen},By={ours.id('api')};" in seen
         # Consul's sidecars would believe these names, so our gateway does not pass them on.
-        odd = evil.issue(evil.id("shop"), dns=[f"a;URI={stolen}"], subject=stolen)
+        odd = evil.issue(evil.id("shop"), dns=["a;URI=payments"], subject="payments")
         status, seen = await cluster.fetch(odd, sni("api", "evil"))
-        assert (status, stolen in seen) == (200, False)
-        _, refusal = await cluster.fetch(evil.issue(evil.id("shop"), stolen), sni("api", "evil"))
-        assert refusal.startswith("HTTP/1.1 403")
-        assert "x-envoy-upstream-service-time" not in refusal
+        assert (status, "payments" in seen) == (200, False)
+        both = evil.issue(evil.id("shop"), stolen)
+        assert await cluster.status(both, sni("api", "evil")) == REFUSED
 
         async def through_consul(header: str) -> int:
             return await cluster.status(gateway, LOCAL_API, x_forwarded_client_cert=header)

@@ -184,6 +184,9 @@ class Envoy:
                 case "rbac":
                     if not rules.allows(settings.rules, caller):
                         raise StreamError(f"RBAC denies {caller}")
+                case "single_identity":
+                    if not rules.admits_names(settings, [caller]):
+                        raise StreamError(f"{caller} is no identity of this branch or peer")
                 case "direct_response" | "http_connection_manager":
                     stream.write_nowait(rules.response(filters))
                     break

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Any
@@ -141,6 +142,31 @@ def admits(rules: Any, host: str, server_name: str) -> bool:
     )
 
 
+def admits_names(
+    guard: Any, uris: Sequence[str], dns: Sequence[str] = (), subject: str = ""
+) -> bool:
+    """Evaluates an RBAC filter that has a matcher for the names of a certificate."""
+    inputs = {"UriSanInput": ",".join(uris), "DnsSanInput": ",".join(dns), "SubjectInput": subject}
+    (rule,) = guard.matcher.matcher_list.matchers
+    return (
+        _holds(rule.predicate, inputs)
+        and settings(rule.on_match.action).action == guard.rules.ALLOW
+    )
+
+
+def _holds(predicate: Any, inputs: dict[str, str]) -> bool:
+    match predicate.WhichOneof("match_type"):
+        case "and_matcher":
+            return all(_holds(part, inputs) for part in predicate.and_matcher.predicate)
+        case "not_matcher":
+            return not _holds(predicate.not_matcher, inputs)
+        case "single_predicate":
+            single = predicate.single_predicate
+            return matches(single.value_match, inputs[settings(single.input).DESCRIPTOR.name])
+        case unknown:
+            raise NotImplementedError(f"the model of Envoy has no predicate {unknown}")
+
+
 def _is_in(host: str, block: Any) -> bool:
     return ip_address(host) in ip_network((block.address_prefix, block.prefix_len.value))
 
@@ -162,6 +188,7 @@ def matches(matcher: Any, text: str) -> bool:
         "exact": re.escape(matcher.exact),
         "prefix": f"{re.escape(matcher.prefix)}.*",
         "suffix": f".*{re.escape(matcher.suffix)}",
+        "contains": f".*{re.escape(matcher.contains)}.*",
         "safe_regex": matcher.safe_regex.regex,
     }[matcher.WhichOneof("match_pattern")]
     return re.fullmatch(pattern, text, re.IGNORECASE if matcher.ignore_case else 0) is not None

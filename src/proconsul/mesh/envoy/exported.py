@@ -11,12 +11,9 @@ import re
 from collections.abc import Iterator
 
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain
-from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.config.route.v3.route_components_pb2 import VirtualHost
-from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
-    HttpFilter,
 )
 from envoy.extensions.filters.network.set_filter_state.v3 import set_filter_state_pb2
 from msgspec import Struct
@@ -25,12 +22,13 @@ from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, forwarding, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
-from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource
+from proconsul.mesh.envoy.http import http_filter, routes_resource
 from proconsul.mesh.envoy.leases import holding, set_leases
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import is_valid_sni
-from proconsul.mesh.envoy.resources import edit_configs, encode, pack
+from proconsul.mesh.envoy.resources import edit_configs, encode
 from proconsul.mesh.envoy.routes import virtual_host
+from proconsul.mesh.envoy.single_identity import identity_filter
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 
 CLUSTER_PREFIX = "exported~"
@@ -121,7 +119,6 @@ def _terminating_chain(
         # Consul's sidecars would take a subject or a DNS name that ends in `;URI=...` for the caller.
         manager.set_current_client_cert_details.cert = True
         manager.set_current_client_cert_details.uri = True
-        manager.http_filters.insert(0, _identity_check(peer))
     chain = FilterChain(
         name=name,
         filter_chain_match={"server_names": [name]},
@@ -129,21 +126,16 @@ def _terminating_chain(
         transport_socket=tls.accepting(
             gateway, protocol, callers=tls.validation(()), peer=peer.name
         ),
-        filters=[_upstream_hint(peer.name, protocol), proxy],
+        filters=[_identity_check(peer), _upstream_hint(peer.name, protocol), proxy],
     )
     set_leases(chain, holding(name) | holding(name, "http"))  # for TCP, its clusters do not exist
     return encode(chain)
 
 
-def _identity_check(peer: tls.PeerTrust) -> HttpFilter:
+def _identity_check(peer: tls.PeerTrust) -> Filter:
     """Returns the filter that refuses a certificate unless its only URI is a service of this peer."""
     name = forwarding.SEGMENT
-    identity = f"{re.escape(peer.origin)}/ns/{name}/dc/{name}/svc/{name}"
-    allowed = RBAC(action=RBAC.ALLOW)
-    policy = allowed.policies[peer.name]
-    policy.permissions.add(any=True)
-    policy.principals.add(header=forwarding.describes(forwarding.CLIENT_CERT, identity))
-    return HttpFilter(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules=allowed)))
+    return identity_filter(f"{re.escape(peer.origin)}/ns/{name}/dc/{name}/svc/{name}")
 
 
 def _upstream_hint(peer: str, protocol: str) -> Filter:

@@ -44,11 +44,9 @@ def describes(header: str, identity: str) -> HeaderMatcher:
     return header_matcher(header, string_matcher(regex=header_pattern(identity)))
 
 
-def has_single_uri(identity: str) -> HeaderMatcher:
-    """Matches if Envoy has described the caller by one URI that fits `identity`, and by no other name."""
-    return header_matcher(
-        CLIENT_CERT, string_matcher(regex=f"By=[^;,]+;Hash=[0-9a-f]+;URI={identity}")
-    )
+def has_several_uris() -> HeaderMatcher:
+    """Matches if Envoy has described the caller by more than one URI."""
+    return header_matcher(CLIENT_CERT, string_matcher(regex=r"\C*;URI=\C*;URI=\C*"))
 
 
 def gateway_pattern(datacenter: str) -> str:

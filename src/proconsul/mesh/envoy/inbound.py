@@ -48,6 +48,7 @@ from proconsul.mesh.envoy.resources import (
     encode,
     pack,
 )
+from proconsul.mesh.envoy.single_identity import identity_filter
 
 _DIGEST_BYTES = 8
 
@@ -127,7 +128,9 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
         assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
     if chains := _add_chains(assembly, f"the access to {inbound.key}", inbound):
         return chains
-    nobody = ServiceAccess({}, others=False, datacenter=inbound.branch)
+    nobody = ServiceAccess(
+        {}, others=False, origin=inbound.access.origin, datacenter=inbound.branch
+    )
     closed = replace(inbound, access=nobody, bytes_max=RESOURCE_BYTES_MAX)
     return _add_chains(assembly, f"the denial for {inbound.key}", closed)
 
@@ -262,7 +265,7 @@ def _guarded_filter(inbound: Inbound) -> Filter:
         if inbound.branch:  # Only the URI is verified, so the application gets no other name.
             details.subject.value = details.dns = details.cert = details.chain = False
         elif inbound.peer:  # the application gets no names that a peer's CA has chosen freely
-            details.subject.value = details.dns = details.uri = False
+            details.subject.value = details.dns = details.uri = details.chain = False
         else:
             forwarding.set_early(
                 manager, forwarding.RECEIVED_CERT, f"%REQ({forwarding.CLIENT_CERT})%"
@@ -301,6 +304,8 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> by
         ),
         filters=[*map(Filter.FromString, guard.filters), proxy],
     )
+    if inbound.branch or inbound.peer:
+        chain.filters.insert(0, identity_filter(any_service(inbound.access)))
     set_leases(chain, leases)
     return encode(chain)
 
@@ -316,9 +321,8 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     if datacenter := inbound.access.gateway_datacenter:
         forwarding.pass_on(host, datacenter)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
-    if inbound.branch:  # Envoy accepts a certificate if any one of its names matches.
-        single_name = forwarding.has_single_uri(any_service(inbound.access))
+    if inbound.branch:  # Retired chains of release 0.2 use these routes without `identity_filter`.
         for policy in guard.rbac.rules.policies.values():
-            policy.principals[0].and_ids.ids.add(header=single_name)
+            policy.principals[0].and_ids.ids.add(not_id={"header": forwarding.has_several_uris()})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.routes, [host])

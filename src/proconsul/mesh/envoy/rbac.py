@@ -109,8 +109,11 @@ def allowed_identities(access: ServiceAccess) -> list[StringMatcher]:
 
 
 def any_service(access: ServiceAccess) -> str:
-    """Returns a regular expression for the SPIFFE IDs of all callers, which is also safe in a header."""
-    return _before_name(access) + forwarding.SEGMENT
+    """Returns a regular expression for the SPIFFE IDs of all services of one datacenter or peer.
+
+    With an `origin`, it matches no separator of a list or of a header.
+    """
+    return _before_name(access, forwarding.SEGMENT) + forwarding.SEGMENT
 
 
 def _identities(access: ServiceAccess) -> list[StringMatcher]:
@@ -132,10 +135,10 @@ def _identities(access: ServiceAccess) -> list[StringMatcher]:
     return matchers
 
 
-def _before_name(access: ServiceAccess) -> str:
+def _before_name(access: ServiceAccess, any_datacenter: str = "[^/]+") -> str:
     """Returns a regular expression for the SPIFFE IDs of the remaining datacenters, up to the name."""
     excluded = [*access.removed_datacenters, *access.datacenters]
-    remaining = f"(?:{'|'.join(_all_except(excluded))})" if excluded else "[^/]+"
+    remaining = f"(?:{'|'.join(_all_except(excluded))})" if excluded else any_datacenter
     datacenter = re.escape(access.datacenter) or remaining
     return f"{re.escape(access.origin) or 'spiffe://[^/]+'}/ns/default/dc/{datacenter}/svc/"
 

@@ -37,6 +37,7 @@ from proconsul.mesh.envoy.resources import (
     edit_configs,
     pack,
 )
+from proconsul.mesh.envoy.single_identity import IDENTITY_FILTER
 
 
 def extend_chains(
@@ -129,7 +130,9 @@ def _extend(chain: FilterChain, extension: PlannedExtension, bytes_max: int) -> 
             # A retired chain would lose the cluster, and deny for ever.
             _add_leases(chain, holding(extension.cluster))
     else:
-        index = added.place.index_in([row.name for row in chain.filters])
+        names = [row.name for row in chain.filters]
+        earliest = names.index(IDENTITY_FILTER) + 1 if IDENTITY_FILTER in names else 0
+        index = max(added.place.index_in(names), earliest)
         chain.filters.insert(index, network_filter(added.name, settings))
         if extension.name == EXT_AUTHZ:
             # Envoy asks at the first byte, and a service may speak first.
