@@ -1,15 +1,16 @@
 """The iptables rules that send the TCP connections of a network namespace through its sidecar.
 
 The chains have Consul's names. Unlike there, the rules are installed in one transaction, and a second run
-replaces them.
+replaces them. The sidecar intercepts only IPv4, so TCP over IPv6 is refused unless it is excluded.
 """
 
 from __future__ import annotations
 
 import re
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
 from typing import NamedTuple
 
 from proconsul.client import Client, calls
@@ -22,6 +23,17 @@ from proconsul.util.command_errors import CommandError, UsageError
 _INBOUND = "CONSUL_PROXY_INBOUND"
 _OUTPUT = "CONSUL_PROXY_OUTPUT"
 _JUMPS = (f"-A PREROUTING -p tcp -j {_INBOUND}", f"-A OUTPUT -j {_OUTPUT}")
+_IPV6_JUMPS = (f"INPUT -j {_INBOUND}", f"FORWARD -j {_INBOUND}", f"OUTPUT -j {_OUTPUT}")
+_REFUSAL = "-p tcp --tcp-flags SYN,ACK SYN -j REJECT --reject-with tcp-reset"
+"""It spares replies and open connections. After a reset, a program tries IPv4 immediately."""
+_IPV6_PROBE = """
+from pathlib import Path
+settings = Path("/proc/sys/net")
+paths = settings.glob("ipv6/conf/*/disable_ipv6")
+switches = [path for path in paths if path.parent.name not in ("all", "lo")]
+print((settings / "ipv4").exists() and all(int(path.read_text()) for path in switches))
+"""
+"""Prints True if no present or future interface has IPv6. Only a process in the namespace can tell."""
 _BIND_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr")
 _TIMEOUT_S = 60
 
@@ -73,14 +85,49 @@ def registered_ports(client: Client, proxy_id: str, node: str) -> SidecarPorts:
     )
 
 
-def install_rules(wanted: Redirection, namespace: str) -> None:
-    """Replaces the rules in the network namespace at this path, or in ours for "". Raises `CommandError`."""
+def install_rules(wanted: Redirection, namespace: str) -> bool:
+    """Replaces the rules in the network namespace at this path, or in ours for "".
+
+    Returns False if IPv6 got no rules, because ip6tables has failed and IPv6 is turned off. Raises
+    `CommandError`, also if IPv6 would stay open. The rules for IPv4 are then unchanged.
+    """
     rules = [f"-A {_OUTPUT} {rule}" for rule in _outbound_rules(wanted)]
     rules += [f"-A {_INBOUND} {rule}" for rule in _inbound_rules(wanted)]
     present = _execute(namespace, ["iptables-save", "-t", "nat"]).splitlines()
     rules += [jump for jump in _JUMPS if jump not in present]
-    script = ["*nat", f":{_INBOUND} -", f":{_OUTPUT} -", *rules, "COMMIT", ""]
-    _execute(namespace, ["iptables-restore", "--noflush", "--wait"], "\n".join(script))
+    has_ipv6_rules = _refuse_ipv6(list(_ipv6_rules(wanted)), namespace)
+    _restore(namespace, "iptables-restore", "nat", rules)
+    return has_ipv6_rules
+
+
+def _refuse_ipv6(rules: list[str], namespace: str) -> bool:
+    try:
+        present = _execute(namespace, ["ip6tables-save", "-t", "filter"]).splitlines()
+        # The jumps come first, because a firewall's ACCEPT would skip them.
+        jumps = [f"-D {jump}" for jump in _IPV6_JUMPS if f"-A {jump}" in present]
+        jumps += [f"-I {jump}" for jump in _IPV6_JUMPS]
+        _restore(namespace, "ip6tables-restore", "filter", [*rules, *jumps])
+    except CommandError as error:
+        if _execute(namespace, [sys.executable, "-ISc", _IPV6_PROBE]).strip() == "True":
+            return False
+        raise CommandError(
+            f"{error}\nNothing was changed, because IPv6 would bypass the proxy. If this machine"
+            " cannot have ip6tables, run `sysctl net.ipv6.conf.all.disable_ipv6=1` in the namespace."
+        ) from None
+    return True
+
+
+def _restore(namespace: str, program: str, table: str, rules: list[str]) -> None:
+    script = [f"*{table}", f":{_INBOUND} -", f":{_OUTPUT} -", *rules, "COMMIT", ""]
+    _execute(namespace, [program, "--noflush", "--wait"], "\n".join(script))
+
+
+def _ipv6_rules(wanted: Redirection) -> Iterator[str]:
+    for rule in (*_outbound_exclusions(wanted, version=6), _REFUSAL):
+        yield f"-A {_OUTPUT} {rule}"
+    to_sidecar = f"-p tcp --dport {_port(wanted.ports.inbound)} -j RETURN"
+    for rule in ("-i lo -j RETURN", to_sidecar, *_inbound_exclusions(wanted), _REFUSAL):
+        yield f"-A {_INBOUND} {rule}"
 
 
 def _outbound_rules(wanted: Redirection) -> Iterator[str]:
@@ -93,21 +140,42 @@ def _outbound_rules(wanted: Redirection) -> Iterator[str]:
             target = f"{server}:{_port(wanted.dns_port)}"
         for protocol in ("udp", "tcp"):
             yield f"-p {protocol} {match} -j DNAT --to-destination {target}"
+    yield from _outbound_exclusions(wanted, version=4)
+    yield f"-p tcp -j REDIRECT --to-ports {_port(wanted.ports.outbound)}"
+
+
+def _outbound_exclusions(wanted: Redirection, version: int) -> Iterator[str]:
     for user in wanted.excluded_users:
         if not re.fullmatch(r"\w[\w.-]*", user, re.ASCII):
             raise UsageError(f"{user!r} is not a user: give a user ID or a name")
         yield f"-m owner --uid-owner {user} -j RETURN"
-    for network in ("127.0.0.0/8", *wanted.excluded_networks):
-        yield f"-d {_ipv4('exclude-outbound-cidr', network)} -j RETURN"
+    for network in map(_network, ("127.0.0.0/8", "::1", *wanted.excluded_networks)):
+        if network.version == version:
+            yield f"-d {network} -j RETURN"
     for port in wanted.excluded_outbound_ports:
         yield f"-p tcp --dport {_port(port)} -j RETURN"
-    yield f"-p tcp -j REDIRECT --to-ports {_port(wanted.ports.outbound)}"
 
 
 def _inbound_rules(wanted: Redirection) -> Iterator[str]:
+    yield from _inbound_exclusions(wanted)
+    yield f"-p tcp -j REDIRECT --to-ports {_port(wanted.ports.inbound)}"
+
+
+def _inbound_exclusions(wanted: Redirection) -> Iterator[str]:
     for port in (*wanted.ports.exposed, *wanted.excluded_inbound_ports):
         yield f"-p tcp --dport {_port(port)} -j RETURN"
-    yield f"-p tcp -j REDIRECT --to-ports {_port(wanted.ports.inbound)}"
+
+
+def _network(value: str) -> IPv4Network | IPv6Network:
+    try:
+        network = ip_network(value, strict=False)
+    except ValueError as error:
+        raise UsageError(f"-exclude-outbound-cidr needs an address or a network: {error}") from None
+    if "%" in value or (isinstance(network, IPv6Network) and network.network_address.ipv4_mapped):
+        raise UsageError(
+            f"-exclude-outbound-cidr cannot match {value!r}: give no zone, and write IPv4 as IPv4"
+        )
+    return network
 
 
 def _port(value: object) -> str:
@@ -135,5 +203,5 @@ def _execute(namespace: str, argv: list[str], script: str = "") -> str:
         reason = str(getattr(error, "stderr", "") or error).strip()
         raise CommandError(
             f"Error setting up traffic redirection rules: {reason}\n"
-            "The command needs iptables in PATH, and has to run as root or with CAP_NET_ADMIN."
+            "The command needs iptables and ip6tables in PATH, and has to run as root or with CAP_NET_ADMIN."
         ) from None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import API_FLAGS, command, connect, out
+from proconsul.cli.command import API_FLAGS, command, connect, err, out
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import OUTBOUND_PORT
 from proconsul.mesh.traffic_redirection import (
@@ -30,15 +30,16 @@ _REPEATED = "that is not redirected. May be given several times."
     ),
     strings_flag("exclude-inbound-port", f"An inbound port {_REPEATED}"),
     strings_flag("exclude-outbound-port", f"An outbound port {_REPEATED}"),
-    strings_flag("exclude-outbound-cidr", f"An outbound network {_REPEATED}"),
+    strings_flag("exclude-outbound-cidr", f"An outbound IPv4 or IPv6 network {_REPEATED}"),
     strings_flag("exclude-uid", f"A further user {_REPEATED}"),
     string_flag("netns", "The path of the network namespace, such as /var/run/netns/web."),
     *API_FLAGS,
 )
 def run(flags: Parsed) -> None:
     """Installs iptables rules that send all TCP connections over IPv4, inbound and
-    outbound, through a sidecar in transparent mode. Exclude the ports and users
-    that must bypass it, such as those of SSH and of the agent.
+    outbound, through a sidecar in transparent mode. TCP connections over IPv6 are
+    refused. Exclude the ports and users that must bypass the sidecar, such as those of
+    SSH and of the agent. Exclusions apply to IPv6, too.
 
     $ proconsul connect redirect-traffic -proxy-uid 1234 -proxy-id web-sidecar-proxy
     """
@@ -67,5 +68,6 @@ def run(flags: Parsed) -> None:
         excluded_inbound_ports=flags["exclude-inbound-port"],
         excluded_outbound_ports=flags["exclude-outbound-port"],
     )
-    install_rules(redirection, flags["netns"])
+    if not install_rules(redirection, flags["netns"]):
+        err("==> IPv6 is off, and got no rules. If you turn it on, repeat this with ip6tables.")
     out("Successfully applied traffic redirection rules")
