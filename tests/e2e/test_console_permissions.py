@@ -186,6 +186,30 @@ def test_without_acls_all_is_offered_except_their_screens(browser: Browser, agen
 
 
 @pytest.mark.extended
+def test_a_new_site_is_invited_only_with_its_trust(
+    browser: Browser, world: DocumentedWorld
+) -> None:
+    meta = {"consul-wan-federation": "1"}
+    gateway = {"Kind": "mesh-gateway", "Service": "mesh-gateway", "Port": 1, "Meta": meta}
+    world.admin("PUT catalog/register", {"Node": "gw", "Address": "127.0.0.1", "Service": gateway})
+    until(lambda: world.admin("GET internal/federation-states/mesh-gateways").get("dc1"))
+    with signed_in(browser, world) as console:
+        console.visit("machines")
+        console.press("Invite a machine")
+        dialog = console.page.get_by_role("dialog")
+        dialog.get_by_label("Datacenter, existing").fill("dc01")
+        dialog.get_by_label("Role").select_option("server")
+        dialog.get_by_text("More options").click()
+        dialog.get_by_label("often offline").check()
+        console.press("Invite")
+        console.shows("Did you mean dc1?")
+        dialog.get_by_label("Trust in").select_option("full")
+        console.press("Invite")
+        console.shows("dc01 is a new datacenter. It is a full member")
+    world.admin("PUT catalog/deregister", {"Node": "gw"})
+
+
+@pytest.mark.extended
 def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: DocumentedWorld) -> None:
     with signed_in(browser, world) as console:
         console.visit("machines")
@@ -195,6 +219,7 @@ def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: Documen
         dialog.get_by_label("Services that").fill("billing, mail")
         console.press("Invite")
         console.shows("proconsul setup -join - -role client")
+        console.shows("dc1 is an existing datacenter. It is a full member")
         enrol_client("web7", dialog.locator(".copyable code").last.inner_text())
         console.submit("Done")
         console.visit("machines?q=billing")

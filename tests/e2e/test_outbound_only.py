@@ -117,7 +117,7 @@ def test_calls_return_after_each_fault_and_end_with_the_removal(tmp_path: Path) 
 def test_full_members_with_the_same_private_address_are_told_apart(tmp_path: Path) -> None:
     with nat_sites(tmp_path, "dc2", "dc3") as (hub, sites):
         for site in sites:
-            site.join(hub, "-outbound-only")
+            site.join(hub, "-full -outbound-only")
         for site in sites:
             site.until(f"proconsul kv put name {site.datacenter}")
         for node in (hub, *sites):

@@ -100,9 +100,9 @@ async def test_a_second_identity_reaches_no_authorizer_script_or_application(
                 (shop, (DB, "db", HINTS)),
                 (shop, (API, "api", HINTS[1:])),
                 (peer, (sni("db", "evil"), "db", ())),
-                (peer, (sni("api", "evil"), "api", ())),
-                *([] if is_gateway else [(peer, (sni("api", "evil"), "gateway", ()))]),
             ]
+            if not is_gateway:  # It gets a peer's HTTP calls only with our gateway's certificate.
+                routes += [(peer, (sni("api", "evil"), to, ())) for to in ("api", "gateway")]
             for (authority, own), route in routes:
                 for names in honest_names(own):
                     await cluster.until(partial(echoed, cluster, issue(authority, names), *route))

@@ -87,7 +87,7 @@ CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.QueryNotFoundError, errors.IntentionNotFoundError, errors.IntentionOperationError,
     errors.UnknownServiceError, errors.UnknownCheckError, errors.UnknownKindError,
     errors.ProviderStateError, errors.RestoreError, errors.LeaderActionsError,
-    errors.ForeignPrimaryError, errors.GrantRefusedError,
+    errors.ForeignPrimaryError, errors.GrantRefusedError, errors.TrustRequiredError,
 )  # fmt: skip
 """An error has at most one of these classes. Here and below, a subclass stands before its base."""
 

@@ -219,6 +219,12 @@ class EnrolmentRefusedError(RefusalError):
     MESSAGE = "enrolment refused"
 
 
+class TrustRequiredError(RefusalError):
+    """An invitation to a new datacenter does not say whether that is a branch or a full member."""
+
+    MESSAGE = "a new datacenter needs -branch or -full"
+
+
 class GrantRefusedError(RefusalError):
     """Service names cannot be granted to a machine, or withdrawn from it."""
 

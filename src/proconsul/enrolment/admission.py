@@ -2,10 +2,49 @@
 
 from __future__ import annotations
 
+from difflib import get_close_matches
+
 from proconsul.domain.enrolment.invitations import InviteRequest
-from proconsul.domain.errors import DomainError
+from proconsul.domain.enrolment.machines import Site
+from proconsul.domain.errors import DomainError, TrustRequiredError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
+
+
+def is_new(record: Membership, site: Site) -> bool:
+    """Returns True if a datacenter was removed, or has neither started nor got a machine.
+
+    An earlier invitation does not count, because it may have had the same typo.
+    """
+    name = site.datacenter
+    return name in record.roles.removed or not (site.has_started or record.members(name))
+
+
+def check_trust(record: Membership, request: InviteRequest, site: Site) -> None:
+    """Raises `TrustRequiredError` if a site that may be meant as a branch would become a full member.
+
+    Removed branches count, since an operator removes a stolen one just before inviting its successor.
+    """
+    roles = record.roles
+    name = request.target
+    if request.branch or request.full or roles.is_branch(name) or not is_new(record, site):
+        return
+    has_branches = any(map(roles.is_branch, roles.confined or ()))
+    if has_branches or request.outbound_only or request.often_offline:
+        raise TrustRequiredError(
+            f"there is no datacenter {name}.{suggest_names(record, name)} To add it, give -branch if it"
+            " must be able to harm only itself, or -full to trust it with the whole federation,"
+            " including the management token. In the HTTP API, set Branch or Full"
+        )
+
+
+def suggest_names(record: Membership, name: str) -> str:
+    """Returns a space and a question that names similar datacenters, the closest first, or ""."""
+    roles = record.roles
+    members = {*record.datacenters, *(row.datacenter for row in record.servers())} - roles.removed
+    branches = set(filter(roles.is_branch, roles.confined or ()))
+    similar = get_close_matches(name, (members | branches) - {name})
+    return f" Did you mean {' or '.join(similar)}?" if similar else ""
 
 
 def adds_branch(roles: Roles, request: InviteRequest) -> bool:

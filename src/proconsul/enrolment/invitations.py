@@ -28,6 +28,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
+from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
@@ -63,6 +64,8 @@ async def create(
     if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
         raise DomainError(refusal.reason)
     _check_usable(context, request, roles, site)
+    record = context.membership.current
+    check_trust(record, request, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
     usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
     gateways = primary_gateways(context, site.datacenter, admitting.topology)
@@ -102,7 +105,13 @@ async def create(
         "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
-    return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
+    return inv.InviteResponse(
+        summarize(context, invitation),
+        line.encode(),
+        warnings,
+        new=is_new(record, site),
+        trust=inv.BRANCH if is_branch else inv.FULL,
+    )
 
 
 async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
@@ -183,7 +192,8 @@ def _check_usable(
     )
     if SERVER not in roles and (not exists or name in context.membership.roles.removed):
         raise DomainError(
-            f"there is no datacenter {name}: correct the name, or invite its servers first"
+            f"there is no datacenter {name}: correct the name, or invite its servers first."
+            + suggest_names(context.membership.current, name)
         )
     recovery = context.store.metadata.get(RECOVERY).value
     is_founding = SERVER in roles and not (site.has_started or request.servers)

@@ -85,6 +85,33 @@ def test_no_command_makes_a_branch_more_than_a_spoke(federation: Federation) -> 
 
 
 @starts_from(hub_and_branch)
+def test_a_mistyped_name_invites_no_full_member(federation: Federation) -> None:
+    s1 = federation["s1"]
+    path = "/v1/operator/federation/invitation"
+    s1.run("federation invite shop2 -branch")
+    before = s1.get(f"{path}s"), _record(s1).roles
+    for options in ("", "-spoke", "-role server", "-role client", "-kubernetes https://192.0.2.1"):
+        assert "Did you mean shop2?" in _refusal(s1, f"federation invite {options} shop02")
+    assert s1.http("PUT", path, {"Datacenter": "shop02", "Full": False}).status == 409
+    assert (s1.get(f"{path}s"), _record(s1).roles) == before
+
+    for arguments, description in {
+        "dc1": "dc1 is an existing datacenter. It is a full member",
+        "dc2": "dc2 is an existing datacenter. It is a branch",
+        "shop2": "shop2 is a new datacenter. It is a branch",
+        "-full dc3": "dc3 is a new datacenter. It is a full member",
+    }.items():
+        assert description in s1.run(f"federation invite {arguments}")
+    assert "-branch or -full" in _refusal(s1, "federation invite dc3")
+    created = s1.http("PUT", path, {"Datacenter": "dc3", "Full": True}).body
+    assert b'"New":true,"Trust":"full","Description":"dc3 is a new' in created
+
+    s1.run("federation remove shop2")
+    s1.run("federation remove dc2")
+    assert "Did you mean shop2?" in _refusal(s1, "federation invite shop02")
+
+
+@starts_from(hub_and_branch)
 def test_a_branch_gets_no_roles_revocations_addresses_or_many_signers(
     federation: Federation,
 ) -> None:

@@ -280,11 +280,15 @@ class Federation:
         (machine.config / "first-start.hcl").unlink(missing_ok=True)
 
     def invite(self, datacenter: str, options: str = "") -> str:
-        """Returns the line of a new invitation."""
+        """Returns the line of a new invitation. It adds the options that a refusal demands."""
         result = self.server().try_run(f"federation invite {options} {datacenter}")
         has_state = any((server.data / "raft").exists() for server in self.servers(datacenter))
         if "add -servers 1" in result.output and not has_state:
-            result = self.server().try_run(f"federation invite -servers 1 {options} {datacenter}")
+            options += " -servers 1"
+            result = self.server().try_run(f"federation invite {options} {datacenter}")
+        if "needs -branch or -full" in result.output:
+            trust = "-branch" if datacenter in self.branches else "-full"
+            result = self.server().try_run(f"federation invite {trust} {options} {datacenter}")
         assert result, result.output
         return re.findall(r"^proconsul\d_\S+$", result.output, re.MULTILINE)[0]
 

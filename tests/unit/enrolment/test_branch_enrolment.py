@@ -55,6 +55,23 @@ def test_confinement_ends_a_machines_token_in_all_other_datacenters(datacenter: 
     assert bool(after.restorable("secret")) == (datacenter == "shop")
 
 
+async def test_without_branches_only_a_new_remote_site_needs_its_trust_stated(
+    cluster: Cluster,
+) -> None:
+    await cluster.add_gateway()
+    line = await cluster.invite("ship")
+    for flag in ("outbound_only", "often_offline"):
+        with pytest.raises(DomainError, match="needs -branch or -full"):
+            await cluster.invite("ship", **{flag: True})
+    await cluster.invite("ferry", often_offline=True, full=True)
+    await enrol(line, applicant("t1", "server"))
+    await cluster.invite("ship", often_offline=True)
+    membership = cluster.first.context.membership
+    await membership.commit(membership.roles.with_removal("ship", removed=True))
+    with pytest.raises(DomainError, match="needs -branch or -full"):
+        await cluster.invite("ship", often_offline=True)
+
+
 def test_a_token_that_becomes_local_stays_limited_to_its_machine() -> None:
     owner = TokenOwner("service:till", "t1", "shop")
     assert owner_of(as_local(token_of(owner))) == owner

@@ -23,6 +23,7 @@ from proconsul.domain.enrolment.invitations import (
     CreatedInvitation,
     InvitationLine,
     InvitationSummary,
+    describe_site,
 )
 from proconsul.domain.errors import DomainError
 from proconsul.util.command_errors import UsageError, error_prefix
@@ -41,7 +42,7 @@ _MADE_BY = string_flag(
     bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
     bool_flag("outbound-only", "Declares the datacenter a spoke that needs no inbound port."),
     bool_flag("often-offline", "Declares that the datacenter's absence is no fault."),
-    bool_flag("full", "Admits a removed branch again as a full member."),
+    bool_flag("full", "Declares a new datacenter a full member, which gets all secrets."),
     uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     string_flag(
@@ -64,7 +65,8 @@ _MADE_BY = string_flag(
 def invite(parsed: Parsed) -> None:
     """Prints a line with which machines join a new or existing datacenter, by
     "proconsul setup -join". It is a secret, and is shown only once. The command needs
-    acl:write and operator:write.
+    acl:write and operator:write. A new name needs -branch or -full once a branch exists,
+    and with -outbound-only or -often-offline.
 
     $ proconsul federation invite dc2
     $ proconsul federation invite -branch shop7
@@ -128,9 +130,10 @@ def _explain(parsed: Parsed, created: CreatedInvitation) -> None:
         f"==> Invitation {created.id} admits {machines} to {datacenter} as"
         f" {' or '.join(created.roles)}, until {created.expires}. Keep it secret."
     )
+    err(f"==> {describe_site(datacenter, created.trust, is_new=created.new)}")
     if parsed["branch"]:
         err(
-            f"==> {datacenter} is a branch. Allow its calls to other datacenters with"
+            "==> Allow its calls to other datacenters with"
             f" `proconsul intention create dc:{datacenter}/SERVICE DESTINATION`."
         )
     if parsed["outbound-only"]:

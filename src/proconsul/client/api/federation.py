@@ -42,7 +42,8 @@ class FederationOperations(ApiGroup[ClientT]):
 
         Only `Datacenter` is required; Invitations has the defaults. It returns the invitation, its
         secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for autoscaling
-        groups.
+        groups. A new datacenter may need `Branch` or `Full`. The response says whether it is `New`,
+        and has its `Trust`: `branch` or `full`.
 
         Permissions: operator:write, acl:write.
         """

@@ -136,6 +136,9 @@ class CreatedInvitation(Model):
     services: list[str] = json_field("Services")
     line: str = json_field("Line")
     warnings: list[str] = json_field("Warnings")
+    new: bool = json_field("New")
+    trust: str = json_field("Trust")
+    description: str = json_field("Description")
 
 
 class CutCall(Model):

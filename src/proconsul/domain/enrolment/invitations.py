@@ -37,6 +37,25 @@ USED = "used"
 EXPIRED = "expired"
 REVOKED = "revoked"
 VOID = "void"
+BRANCH = "branch"
+FULL = "full"
+_TRUSTED_WITH = {
+    BRANCH: "It is a branch: it gets only its own secrets, and can harm only itself.",
+    FULL: "It is a full member: its servers are trusted with all secrets of the federation,"
+    " including the management token.",
+}
+
+
+def describe_site(datacenter: str, trust: str, *, is_new: bool) -> str:
+    """Says whether an invited datacenter is new, and what it is trusted with. Older servers omit `trust`."""
+    if trust not in _TRUSTED_WITH:
+        return (
+            f"An older agent or server does not say whether {datacenter} is new, or a full member that"
+            " gets the management token. Check the name with `proconsul federation status`."
+        )
+    return (
+        f"{datacenter} is {'a new' if is_new else 'an existing'} datacenter. {_TRUSTED_WITH[trust]}"
+    )
 
 
 class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
@@ -144,6 +163,12 @@ class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
 
     line: str = ""
     warnings: tuple[str, ...] = ()
+    new: bool = False
+    """True if no machine has joined the datacenter yet."""
+    trust: str = ""
+    """`branch` or `full`. It is empty if the servers are too old to report this and `New`."""
+    description: str = ""
+    """The same two facts as sentences for the operator."""
 
 
 class InviteRequest(WriteRequest, frozen=True, gc=False):
@@ -161,7 +186,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     branch: Annotated[bool, Capability.BRANCHES] = False
     """Also declares `target` a branch, which is a confined spoke."""
     full: Annotated[bool, Capability.BRANCHES] = False
-    """Admits a removed branch again as a full member."""
+    """Declares a new or removed `target` a full member."""
     outbound_only: Annotated[bool, Capability.REACHABILITY] = False
     """Also declares `target` a spoke that accepts no connections."""
     often_offline: Annotated[bool, Capability.REACHABILITY] = False
@@ -200,6 +225,8 @@ class InviteResponse(GoStruct, frozen=True, gc=False):
     invitation: InvitationSummary
     line: str
     warnings: tuple[str, ...] = ()
+    new: bool = False
+    trust: str = ""
 
 
 class InvitationList(GoStruct, frozen=True, gc=False):

@@ -16,6 +16,7 @@ _STATUSES = {
     errors.AccessDeniedError: 403,
     errors.PeeringTokenRefusedError: 403,
     errors.GrantRefusedError: 400,
+    errors.TrustRequiredError: 409,
     errors.RetryElsewhereError: 429,
     errors.OverBudgetError: 429,
     errors.OutcomeUnknownError: 500,  # a 503 would invite the client to repeat the write

@@ -9,6 +9,7 @@ from proconsul.domain.enrolment.invitations import (
     CreatedInvitation,
     InviteRequest,
     RevokeInvitationRequest,
+    describe_site,
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
@@ -71,7 +72,15 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     if body.services and not created.invitation.services:
         raise HttpError(409, "The primary cannot grant service names: first upgrade its servers")
     summary = msgspec.structs.asdict(created.invitation)
-    return api.json(req, CreatedInvitation(**summary, line=created.line, warnings=created.warnings))
+    invitation = CreatedInvitation(
+        **summary,
+        line=created.line,
+        warnings=created.warnings,
+        new=created.new,
+        trust=created.trust,
+        description=describe_site(body.datacenter, created.trust, is_new=created.new),
+    )
+    return api.json(req, invitation)
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:

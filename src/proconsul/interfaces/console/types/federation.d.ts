@@ -172,6 +172,9 @@ export interface Invitation {
   ID: string;
   Datacenter: string;
   Line: string;
+  New: boolean;
+  Trust: string;
+  Description: string;
   Uses: number;
   Expires: string;
   Services: string[] | null;

@@ -35,7 +35,9 @@ OPERATIONS = (
             "Creates an invitation. Only `Datacenter` is required; "
             "[Invitations](../how-to/invitations.md) has the defaults. It returns the invitation, "
             "its secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for "
-            "[autoscaling groups](../how-to/machines.md#autoscaling-groups)."
+            "[autoscaling groups](../how-to/machines.md#autoscaling-groups). A new datacenter "
+            "[may need](../how-to/invitations.md#a-branch-or-a-full-member) `Branch` or `Full`. The "
+            "response says whether it is `New`, and has its `Trust`: `branch` or `full`."
         ),
         needs=["operator:write", "acl:write"],
         body=invitations.InvitationOptions,

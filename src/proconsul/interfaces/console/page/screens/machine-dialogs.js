@@ -23,6 +23,12 @@ const ROLES = [
   ["gateway", "Gateway"],
   ["edge", "Edge, which serves web sites"],
 ];
+/** @type {[string, string][]} */
+const TRUST = [
+  ["", "Not stated, as for an existing site"],
+  ["branch", "Branch (-branch), which can harm only itself"],
+  ["full", "Full member (-full), which gets all secrets"],
+];
 
 export function invite() {
   openDialog({
@@ -32,6 +38,7 @@ export function invite() {
     content: () => html`
       ${textField("Datacenter, existing or new", "Datacenter", chosenDatacenter(), { required: true, list: "sites" })}
       <datalist id="sites">${datacenterNames().map((name) => html`<option value=${name} />`)}</datalist>
+      ${selectField("Trust in a new site", "Trust", TRUST)}
       ${selectField("Role", "Roles", ROLES)}
       ${textField("Services that it may run", "Services", "", { hint: "Such as web, api" })}
       <details>
@@ -41,7 +48,6 @@ export function invite() {
           ${textField("Number of machines", "Uses", "", { hint: "5 if servers may join, else 1" })}
           ${textField("Servers that a new datacenter waits for", "Servers", "", { hint: "1" })}
           ${checkbox("Spoke", "The datacenter is a spoke, which dials only the relays")}
-          ${checkbox("Branch", "The datacenter is a branch, which can harm only itself")}
           ${checkbox("OutboundOnly", "The datacenter is outbound-only, and needs no inbound port")}
           ${checkbox("OftenOffline", "The datacenter is often offline, which is no fault")}
         </div>
@@ -55,7 +61,8 @@ export function invite() {
         Uses: amount(fields.Uses, "machines"),
         Servers: amount(fields.Servers, "servers"),
         Spoke: Boolean(fields.Spoke),
-        Branch: Boolean(fields.Branch) || undefined,
+        Branch: fields.Trust === "branch" || undefined,
+        Full: fields.Trust === "full" || undefined,
         OutboundOnly: Boolean(fields.OutboundOnly) || undefined,
         OftenOffline: Boolean(fields.OftenOffline) || undefined,
       };
@@ -74,8 +81,9 @@ export function invite() {
  * @param {Invitation} invitation
  * @param {string[]} roles
  */
-function instructions({ ID, Line, Uses, Expires, Services, Warnings }, roles) {
+function instructions({ ID, Line, Uses, Expires, Services, Warnings, New, Trust, Description }, roles) {
   return html`
+    ${notice(New || !Trust ? "warn" : "good", prose(Description))}
     ${Warnings?.map((warning) => notice("warn", prose(warning)))}
     <p>Install proconsul on the machine, and run this as root:</p>
     ${copyable(`proconsul setup -join - -role ${roles.join(" -role ")}`)}
