@@ -21,7 +21,13 @@ API_USERS = tuple(
 )
 """The folders that must reach an agent through the methods of `proconsul.client`."""
 LINUX_USERS = tuple(
-    PACKAGE + path for path in ("runtime/portable.py", "dev/", "host/drain/hooks.py")
+    PACKAGE + path
+    for path in (
+        "runtime/portable.py",
+        "dev/",
+        "host/drain/hooks.py",
+        "mesh/traffic_redirection.py",
+    )
 )
 """The module with the fallbacks, and the code that runs only on Linux."""
 _LINUX_ONLY = re.compile(

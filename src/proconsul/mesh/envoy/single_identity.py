@@ -12,6 +12,7 @@ from envoy.config.rbac.v3.rbac_pb2 import RBAC, Action
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
 from envoy.extensions.matching.common_inputs.ssl.v3 import ssl_inputs_pb2 as inputs
 from google.protobuf.message import Message
+from xds.core.v3.extension_pb2 import TypedExtensionConfig
 from xds.type.matcher.v3.matcher_pb2 import Matcher
 from xds.type.matcher.v3.string_pb2 import StringMatcher
 
@@ -44,5 +45,5 @@ def identity_filter(identity: str) -> Filter:
 
 
 def _matches(names: Message, matcher: StringMatcher) -> _Predicate:
-    source = {"name": "names", "typed_config": pack(names)}
+    source = TypedExtensionConfig(name="names", typed_config=pack(names))
     return _Predicate(single_predicate={"input": source, "value_match": matcher})

@@ -1,4 +1,4 @@
-"""The rules of `connect redirect-traffic` for IPv6. `test_transparent_ipv6.py` asks a real kernel."""
+"""The rules of `connect redirect-traffic` for IPv6. `test_transparent_proxy_ipv6.py` asks a real kernel."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
+from tests.support import peers
 
 pytestmark = pytest.mark.netns
 GUIDE = Path(__file__).parents[2] / "docs/how-to/transparent-proxy.md"
@@ -71,6 +72,7 @@ class Namespace:
 @pytest.fixture
 def pair() -> Iterator[tuple[Namespace, Namespace]]:
     """The addresses of the first end in 1, and those of the second in 2."""
+    peers.namespaces()
     with ExitStack() as stack:
         home = Namespace(stack)
         other = Namespace(stack)
