@@ -28,6 +28,7 @@ from proconsul.domain.enrolment.machines import (
     serves_federation,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_key
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
@@ -247,7 +248,12 @@ def _evidence(site: Site) -> str:
 
 
 async def _add_to_record(
-    context: ServerContext, machine: Machine, datacenter: str, invitation: Invitation
+    context: ServerContext,
+    machine: Machine,
+    datacenter: str,
+    invitation: Invitation,
+    *,
+    cluster_token: str,
 ) -> ListedMachine:
     """Lists the machine unless it is listed, and revokes its predecessors."""
     await role_changes.commit(context, datacenter, machine, invitation.id)
@@ -265,8 +271,16 @@ async def _add_to_record(
         retire_after_s=invitation.retire_after_s,
     )
     replaced = {holder.enrolment_id for holder in holders} - {listed.enrolment_id}
+    record = context.membership.current
+    shared_tokens = [
+        row
+        for old in holders
+        if old.enrolment_id in replaced
+        for row in cluster_tokens.revocations_for(record, old, listed.enrolled_s, cluster_token)
+    ]
     await context.membership.commit(
         listed,
+        *shared_tokens,
         *(Revocation(Revoked.MACHINE, old, listed.enrolled_s, REPLACED) for old in replaced),
         about=datacenter,
     )
@@ -282,9 +296,13 @@ async def provision(
     roster: Roster,
     certificate: str,
     invitation: Invitation,
+    *,
+    cluster_token: str,
 ) -> Enrolment:
     """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
-    listed = await _add_to_record(context, machine, site.datacenter, invitation)
+    listed = await _add_to_record(
+        context, machine, site.datacenter, invitation, cluster_token=cluster_token
+    )
     secrets = await issue_tokens(context, listed)
     if not context.membership.current.is_active(listed):
         raise EnrolmentRefusedError(

@@ -112,6 +112,7 @@ class Redemption:
             is_branch = context.membership.roles.is_branch(datacenter)
             if refusal := check_edge(context, datacenter, is_branch=is_branch):
                 raise EnrolmentRefusedError(refusal.reason)
+        tokens.check_cluster_token(context.membership.ledger, datacenter, applicant.cluster_token)
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
         if listed and listed != context.membership.current.machine(
             datacenter, applicant.node, key_hash
@@ -164,6 +165,7 @@ class Redemption:
             roster=roster,
             certificate=certificate,
             invitation=invitation,
+            cluster_token=applicant.cluster_token,
         )
         await grants.redeem(context, invitation, machine)
         if applicant.cluster_token:

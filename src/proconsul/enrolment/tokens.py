@@ -31,14 +31,15 @@ from proconsul.domain.enrolment.machines import (
     token_kinds,
 )
 from proconsul.domain.enrolment.token_owners import TokenOwner, as_local
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership_rows import (
     ListedMachine,
     ListedToken,
     Revocation,
     Revoked,
 )
-from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment.issuer import is_other_branch
@@ -87,6 +88,15 @@ async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[s
     return secrets
 
 
+def check_cluster_token(ledger: TokenLedger, datacenter: str, secret: str) -> None:
+    """Raises `EnrolmentRefusedError` for another cluster's token, which would outlast the new server."""
+    token = ledger.listed(secret)
+    if token and token.node == ANY_NODE and token.datacenter != datacenter:
+        raise EnrolmentRefusedError(
+            f"acl.tokens.replication is that of {token.datacenter}: choose a new UUID for {datacenter}"
+        )
+
+
 async def create_cluster_token(context: ServerContext, datacenter: str, secret: str) -> None:
     """Creates the token of a Kubernetes cluster's installer, unless that secret exists or was revoked.
 
@@ -95,15 +105,15 @@ async def create_cluster_token(context: ServerContext, datacenter: str, secret: 
     record = context.membership.refresh()
     accessor = str(uuid.uuid4())
     ledger = context.membership.ledger
-    place = (datacenter, record.roles.incarnation(datacenter), ANY_NODE)
-    token = ledger.listed(secret) or ListedToken(
-        token_hash(secret), accessor, *place, REPLICATION, accessor
+    token = ledger.listed(secret) or cluster_tokens.new_row(
+        record, datacenter=datacenter, secret=secret, kind=REPLICATION, accessor_id=accessor
     )
-    if (
-        token.kind
-        and ledger.is_valid(token)
-        and not context.store.acl.token_by_secret(secret).value
-    ):
+    if not ledger.is_valid(token):
+        log.warning(
+            "a new server has a revoked token in acl.tokens.replication, which the Helm chart needs;"
+            " see docs/how-to/kubernetes.md: datacenter=%s", datacenter,
+        )  # fmt: skip
+    elif token.kind and not context.store.acl.token_by_secret(secret).value:
         await create_tokens(context, {secret: token})
 
 
@@ -137,7 +147,9 @@ async def create_tokens(context: ServerContext, rows: Mapping[str, ListedToken])
         if row.node == ANY_NODE:
             links = [*(token.policies or ()), await _ensure_policy(context, CLUSTER)]
             token = replace(
-                token, description=f"token of the Helm chart in {row.datacenter}", policies=links
+                token,
+                description=cluster_tokens.DESCRIPTION_PREFIX + row.datacenter,
+                policies=links,
             )
         tokens.append(as_local(token) if context.is_branch else token.hashed())
     if tokens:
@@ -213,6 +225,7 @@ async def reconcile(context: ServerContext) -> None:
     rows = await stored_rows(context)
     if context.is_branch:
         await _reconcile_own(context, rows)
+    await _revoke_cluster_tokens(context, rows)
     ledger = context.membership.ledger
     listed = ledger.record.tokens
     is_primary = context.config.identity.is_primary
@@ -228,6 +241,17 @@ async def reconcile(context: ServerContext) -> None:
     unlisted = [row for row in rows.values() if row.id not in listed and ledger.is_valid(row)]
     if unlisted and is_primary and records_deletions(context):
         await context.membership.commit(*unlisted)
+
+
+async def _revoke_cluster_tokens(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:
+    """Revokes the tokens that have outlived a server of their cluster."""
+    membership = context.membership
+    now_s = context.unix_ns() // 10**9
+    for accessor, row in rows.items():
+        if row.node == ANY_NODE and (token := context.store.acl.token_by_accessor(accessor).value):
+            created_s = token.created_ns // 10**9
+            if cluster_tokens.has_outlived_server(membership.current, row, created_s, now_s):
+                await membership.commit(cluster_tokens.revocation_of(row, now_s))
 
 
 async def _reconcile_own(context: ServerContext, rows: Mapping[str, ListedToken]) -> None:

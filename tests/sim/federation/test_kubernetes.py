@@ -10,6 +10,7 @@ import re
 import signal
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import product
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any
@@ -17,6 +18,7 @@ from typing import Any
 import pytest
 import yaml
 
+from proconsul.enrolment.token_recovery import token_file
 from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer
 from tests.support.simulation.federation import Federation
@@ -131,6 +133,49 @@ def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
     release.secret |= json.loads(re.findall(r"(?m)^{.*", script)[0])["stringData"]
     federation.until(release.start_pod("consul-server-1").is_ready)
     assert "consul-server-1" in s1.run("machines list")
+
+
+@pytest.mark.parametrize(
+    "where", ["s1", pytest.param("consul-server-0", marks=pytest.mark.extended)]
+)
+def test_a_revoked_server_keeps_no_token_and_the_others_replicate(
+    federation: Federation, release: Release, where: str
+) -> None:
+    s1 = federation["s1"]
+    survivor = release.install()
+    stolen = release.start_pod("vm")
+    federation.until(stolen.is_ready)
+    secrets = release.token, *token_file.read(stolen.data).secrets.values()
+    uses = list(product((s1, survivor, federation["gw2"]), secrets))
+    federation.until(lambda: all(knows(*use) for use in uses))
+    before = federation.snapshot("dc1")
+    report = federation[where].run("machines revoke dc2/vm")
+    stolen.power_off()
+    assert not any(knows(*use) for use in uses)
+    s1.run(f"snapshot restore {before}")
+    assert not any(knows(*use) for use in uses)
+    created = s1.run(re.findall(r"acl token create .*", report)[0])
+    (replacement,) = re.findall(r"SecretID: +(\S+)", created)
+    federation.until(lambda: survivor.http("GET", "/v1/agent/self", token=replacement), 30)
+
+
+@pytest.mark.parametrize("has_same_secret", [True, False])
+def test_the_token_of_a_replaced_pod_stays_only_if_its_successor_has_it(
+    federation: Federation, release: Release, has_same_secret: bool
+) -> None:
+    s1 = federation["s1"]
+    first = release.token
+    release.install()
+    pod = release.start_pod("consul-server-1")
+    federation.until(pod.is_ready)
+    pod.running["agent"].signals[signal.SIGTERM]()
+    federation.until(lambda: not pod.running)
+    pod.lose_disk()
+    if not has_same_secret:
+        release.secret["replicationToken"] = "9d1b5a3e-0000-4000-8000-000000000000"
+    federation.until(release.start_pod(pod.name).is_ready)
+    assert knows(s1, release.token)
+    assert knows(s1, first) == has_same_secret
 
 
 def test_only_local_tokens_that_read_the_whole_catalog_discover_elsewhere(

@@ -30,6 +30,7 @@ from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import invitations, tokens
 from proconsul.enrolment.client import enrol
+from proconsul.enrolment.tokens import create_cluster_token
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.certificates import load_certificate
@@ -328,6 +329,15 @@ async def test_invitations_are_limited_and_cannot_resize_a_running_datacenter(
     await cluster.invite()
     with pytest.raises(DomainError, match="invitations already"):
         await cluster.invite()
+
+
+async def test_two_datacenters_cannot_share_a_cluster_token(cluster: Cluster) -> None:
+    secret = "cccccccc-0000-4000-8000-000000000001"
+    await create_cluster_token(cluster.first.context, "dc2", secret)
+    line = await cluster.invite("dc1", "server")
+    request = RedeemRequest(line.secret, replace(applicant("pod", "server"), cluster_token=secret))
+    with refused("is that of dc2"):
+        await cluster.first.call(methods.INVITATION_REDEEM, request)
 
 
 async def test_only_a_server_gets_a_cluster_token_and_only_with_a_uuid(cluster: Cluster) -> None:

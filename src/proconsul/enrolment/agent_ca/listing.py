@@ -11,6 +11,7 @@ from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
+from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import MACHINES, Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
@@ -134,7 +135,10 @@ def token_revocations(
 ) -> list[Revocation]:
     """Returns the rows that revoke the tokens of the roles that a machine has dropped."""
     revoked_kinds = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
-    return [
+    shared = (
+        [] if new.is_server else cluster_tokens.revocations_for(ledger.record, old, new.enrolled_s)
+    )
+    return shared + [
         Revocation(Revoked.TOKEN, token.id, new.enrolled_s, "its role was removed")
         for token in ledger.rows_of(old)
         if token.kind in revoked_kinds
@@ -161,4 +165,5 @@ def revocations_of(
             signer for signer in record.valid_signers() if signer.datacenter == machine.datacenter
         )
         subjects += ((Revoked.SIGNER, signer.key_id) for signer in held)
-    return [Revocation(kind, subject, at_s, reason) for kind, subject in subjects]
+    rows = [Revocation(kind, subject, at_s, reason) for kind, subject in subjects]
+    return rows + cluster_tokens.revocations_for(record, machine, at_s)

@@ -11,6 +11,8 @@ from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import LostTokens
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation import cluster_tokens
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedToken, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.rpc import methods
@@ -49,13 +51,23 @@ def _derived_row(
     ledger = context.membership.ledger
     source = (original and ledger.row_of(original)) or ledger.row_of(token)
     if source is None:
-        return None
+        return _cluster_row(ledger.record, token)
     if not source.node:  # It was pruned, and so its clone is refused.
         return source
     if source.id not in ledger.record.tokens:
         for machine in ledger.record.members(source.datacenter, source.node):
             return token_row(machine, "", token.secret_id, token.accessor_id)
     return replace(source, id=token_hash(token.secret_id), kind="", accessor_id=token.accessor_id)
+
+
+def _cluster_row(record: Membership, token: ACLToken) -> ListedToken | None:
+    """Returns the row for an operator's replacement of a cluster's token, so that it ends in the same way."""
+    name = token.description.removeprefix(cluster_tokens.DESCRIPTION_PREFIX)
+    if token.local or name in ("", token.description) or not record.members(name):
+        return None
+    return cluster_tokens.new_row(
+        record, datacenter=name, secret=token.secret_id, kind="", accessor_id=token.accessor_id
+    )
 
 
 async def before_delete(context: ServerContext, token: ACLToken | None, accessor: str = "") -> None:

@@ -8,6 +8,7 @@ from proconsul.domain.enrolment.machines import (
     EDGE,
     GATEWAY,
 )
+from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.removal import Exposure
@@ -144,6 +145,15 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
         yield from _shared_secrets(context, of_server=machine.is_server)
     else:
         yield Exposure(f"The gossip key of {name}. Run this there.", ("proconsul keyring -rotate",))
+    if cluster_tokens.held_by(context.membership.current, machine):
+        yield Exposure(
+            f"The token that the servers of {name} chose at their enrolment, which is revoked with it. They"
+            " do not need it, but the Helm chart does: put a new one into its Secret as replicationToken.",
+            (
+                f"proconsul acl token create -description '{cluster_tokens.DESCRIPTION_PREFIX}{name}'"
+                " -policy-name proconsul-replication -policy-name proconsul-kubernetes",
+            ),
+        )
     if machine.is_server and context.membership.roles.is_branch(name):
         yield Exposure(
             f"The root of the mesh in {name}, and the secrets that global tokens have there. They count"

@@ -1,0 +1,72 @@
+"""Decides when the tokens end that servers have chosen at their enrolment (ADR 43).
+
+All pods of a cluster read that token from one Secret, and its row names no machine. So the end of any server
+ends all such tokens of its datacenter. The other servers replicate with their own tokens.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.catalog.kubernetes import ANY_NODE, ordinal_of
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_name
+from proconsul.domain.federation.membership_rows import (
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
+from proconsul.domain.federation.row_maps import lookup
+from proconsul.domain.federation.token_ledger import token_hash
+
+DESCRIPTION_PREFIX = "token of the Helm chart in "
+"""The name of the datacenter follows."""
+
+
+def new_row(
+    record: Membership, datacenter: str, secret: str, kind: str, accessor_id: str
+) -> ListedToken:
+    """Returns the row of a cluster's token."""
+    place = datacenter, record.roles.incarnation(datacenter), ANY_NODE
+    return ListedToken(token_hash(secret), accessor_id, *place, kind, accessor_id)
+
+
+def held_by(record: Membership, machine: ListedMachine) -> list[ListedToken]:
+    """Returns the tokens of a server's cluster and their clones, valid or not. Other machines have none."""
+    rows = lookup(record.tokens, by_name, (machine.datacenter, ANY_NODE))
+    return [row for row in rows if machine.is_server and row.incarnation == machine.incarnation]
+
+
+def revocation_of(token: ListedToken, at_s: int) -> Revocation:
+    """Returns the row that ends a cluster's token."""
+    return Revocation(Revoked.TOKEN, token.id, at_s, "a server that had it has ended")
+
+
+def revocations_for(
+    record: Membership, machine: ListedMachine, at_s: int, successors_secret: str = ""
+) -> list[Revocation]:
+    """Returns the rows that go with the end of a server.
+
+    A pod that has lost its volume replaces itself with the same Secret, so that token stays.
+    """
+    kept = token_hash(successors_secret) if is_pod(machine) else ""
+    return [revocation_of(row, at_s) for row in held_by(record, machine) if row.id != kept]
+
+
+def has_outlived_server(record: Membership, token: ListedToken, created_s: int, now_s: int) -> bool:
+    """Returns True if a server has ended since the token was created. Times are in Unix seconds.
+
+    This finds the ends that an older release has recorded, or a leader that did not know the token.
+    """
+    ends = (
+        record.revocation(Revoked.KEY, server.key_id)
+        if is_pod(server)
+        else record.revocation(Revoked.MACHINE, server.enrolment_id)
+        for server in record.servers()
+        if server.place[:2] == token.place[:2]
+    )
+    return any(end and created_s < end.at_s <= now_s for end in ends)
+
+
+def is_pod(server: ListedMachine) -> bool:
+    """Returns True for a server with a name that the chart gives."""
+    return ordinal_of(server.node) >= 0
