@@ -49,7 +49,7 @@ def _any_row(rng: random.Random) -> Row:
             ListedMachine("dc1", "n", key, enrolment, (), number, "", rng.randrange(2)),
             ListedToken(key, enrolment, "dc1", number, "n", "", ""),
             Generation("dc1", "n", key, Lineage(), number),
-            Grant(scope + key, "web", number),
+            Grant(scope + key, "web", number, rng.randrange(2), rng.randrange(2)),
             Revocation(kind, scope + subject, number),
             Revocation(Revoked.MACHINE, key, number, rng.choice(("", PRUNED))),
             TombstoneBatch("dc1", number, (group,), is_scoped=bool(scope)),

@@ -96,6 +96,8 @@ class Capability(Flag):
     """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
+    WITHDRAWALS = 1 << 39
+    """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
 
     @property
     def names(self) -> list[str]:

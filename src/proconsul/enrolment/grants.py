@@ -75,7 +75,18 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     check_names(request.services)
     holders = select_machines(context.membership.refresh(), request)
     for machine in holders:
-        await _commit(context, machine, request.services, is_active=not request.withdraw)
+        await _commit(
+            context,
+            machine,
+            request.services,
+            is_active=not request.withdraw,
+            cuts=not request.keep_connections,
+        )
+    consequence = "accepts the certificates of withdrawn names"
+    if request.withdraw and (
+        older := context.replicas.refusal_anywhere(Capability.WITHDRAWALS, consequence)
+    ):
+        log.warning("%s", older.reason)
     await tokens.reconcile(context)
     if issuer.is_other_branch(context, request.target):
         await _repeat_in_branch(context, request)
@@ -109,8 +120,12 @@ def grant_updates(
     *,
     is_active: bool,
     now_s: int,
+    cuts: bool = True,
 ) -> list[Grant | Revocation]:
-    """Returns the updates that grant or withdraw names. Raises `GrantRefusedError` for too many."""
+    """Returns the updates that grant or withdraw names. Raises `GrantRefusedError` for too many.
+
+    A withdrawal ends open connections if `cuts` is True.
+    """
     record = ledger.record
     owner = machine.enrolment_id
     if is_active:
@@ -119,9 +134,10 @@ def grant_updates(
             check_names({*services, *record.granted(machine.datacenter).get(owner, ())})
         except DomainError as error:
             raise GrantRefusedError(str(error)) from None
+    known = (record.grant(owner, name, machine.datacenter) for name in services)
     grants = [
-        record.grant(owner, name, machine.datacenter).switched(is_active=is_active)
-        for name in services
+        row.switched(is_active=True) if is_active else row.withdrawn(now_s, cuts=cuts)
+        for row in known
     ]
     # A later grant must not make these secrets valid again.
     revocations = [
@@ -133,13 +149,20 @@ def grant_updates(
 
 
 async def _commit(
-    context: ServerContext, machine: ListedMachine, services: Collection[str], *, is_active: bool
+    context: ServerContext,
+    machine: ListedMachine,
+    services: Collection[str],
+    *,
+    is_active: bool,
+    cuts: bool = True,
 ) -> None:
     """Grants or withdraws names, on the leader. Raises `GrantRefusedError` for too many."""
     membership = context.membership
     membership.refresh()
     now_s = context.unix_ns() // 10**9
-    updates = grant_updates(membership.ledger, machine, services, is_active=is_active, now_s=now_s)
+    updates = grant_updates(
+        membership.ledger, machine, services, is_active=is_active, now_s=now_s, cuts=cuts
+    )
     await membership.commit(*updates, about=machine.datacenter)
     log.info(
         "%s service names: datacenter=%s node=%s services=%s",

@@ -14,7 +14,7 @@ from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAutho
 from proconsul.domain.errors import MissingPermissionError, UnknownMethodError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
-from proconsul.domain.mesh.ca.anchors import serial_tag
+from proconsul.domain.mesh.ca.anchors import serial_tags
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
@@ -133,17 +133,18 @@ class AgentConnect:
         return None
 
     async def _revocation(self, serial: str) -> Refusal | None:
-        """Returns a refusal if the serial number of the client's leaf names a revoked machine (ADR 62)."""
-        if not (tag := serial_tag(serial)):
+        """Returns a refusal if the serial number of the client's leaf has an excluded marker (ADR 62)."""
+        if not (tags := serial_tags(serial)):
             return None
         request = DCSpecificRequest(datacenter=self._identity.datacenter)
         try:
             anchors, _ = await self._cache.get(CA_ANCHORS, request)
         except UnknownMethodError:
             return None
-        markers = (*anchors.federation.excluded_markers, *anchors.own.excluded_markers)
-        if any(marker.startswith(tag) for marker in markers):
-            return Refusal("The certificate was issued to a machine that is revoked")
+        if any(marker.startswith(tags) for marker in anchors.local_markers):
+            return Refusal(
+                "The certificate was issued to a machine that is revoked, or has lost this name"
+            )
         return None
 
     async def _intentions(

@@ -52,6 +52,13 @@ def bundle(anchors: AnchorSet) -> str:
     return "".join(pems)
 
 
+def markers_in(chain_pem: str) -> frozenset[str]:
+    """Returns the markers of the leaf with which a chain begins. Raises `CertificateError`."""
+    values = (extension.value for extension in load_certificate(chain_pem).extensions)
+    names = (value for value in values if isinstance(value, x509.SubjectAlternativeName))
+    return _email_subtrees(list(next(names, ())))
+
+
 def permits_markers(chain_pem: str) -> bool:
     """Returns False if the name constraints of a CA forbid the email addresses that mark its leaves."""
     for pem in readable_certificates([chain_pem]):

@@ -192,7 +192,13 @@ class _Validator:
         )
 
     def _is_valid_grant(self, row: Grant) -> bool:
-        return _is_id(row.id) and not name_problem(row.service) and self._is_count(row.changes)
+        return (
+            _is_id(row.id)
+            and not name_problem(row.service)
+            and self._is_count(row.changes)
+            and 0 <= row.withdrawn_s <= UNIX_S_MAX
+            and 0 <= row.cutoffs <= row.withdrawals
+        )
 
     def _is_valid_endorsement(self, row: Endorsement) -> bool:
         return (

@@ -158,7 +158,7 @@ def test_only_a_withdrawal_revokes_the_token_of_a_name() -> None:
     ledger = TokenLedger(record(WEB, GRANT, TOKEN, token))
     assert grants.grant_updates(ledger, WEB, ["api"], is_active=True, now_s=7) == [GRANT]
     assert grants.grant_updates(ledger, WEB, ["api"], is_active=False, now_s=7) == [
-        replace(GRANT, changes=2),
+        replace(GRANT, changes=2, withdrawn_s=7, cutoffs=1),
         Revocation(Revoked.TOKEN, token.id, 7, "withdrawn"),
     ]
 
@@ -244,7 +244,7 @@ def test_a_name_can_be_withdrawn_although_merged_grants_exceed_the_limit() -> No
     others = (replace(GRANT, service=f"s{number}") for number in range(SERVICES_MAX))
     ledger = TokenLedger(record(GRANT, *others))
     updates = grants.grant_updates(ledger, WEB, ["api"], is_active=False, now_s=0)
-    assert updates == [replace(GRANT, changes=2)]
+    assert updates == [replace(GRANT, changes=2, cutoffs=1)]
 
 
 @pytest.mark.parametrize("name", ["consul", "mesh-gateway", "api-sidecar-proxy", "*", ""])

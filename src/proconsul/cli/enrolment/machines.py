@@ -32,6 +32,9 @@ from proconsul.util.printable import printable
 
 POLL_S = 1.0
 _BRANCH_FLAG = bool_flag("branch", "The first argument is a branch, and not a machine.")
+_KEEP_FLAG = bool_flag(
+    "keep-connections", "Close no open connections, because the machine is not stolen."
+)
 _GRANT_USAGE = "[options] [DATACENTER/]NODE SERVICE...\n[options] -branch BRANCH SERVICE..."
 _REVOKE_FLAGS = (
     bool_flag("dry-run", "Print the report, and change nothing."),
@@ -39,7 +42,7 @@ _REVOKE_FLAGS = (
         "force", "Revoke it even if its datacenter loses its quorum, last server or last gateway."
     ),
     bool_flag("keep-invitation", "Leave the invitation open with which the machine joined."),
-    bool_flag("keep-connections", "Close no open connections, because the machine is not stolen."),
+    _KEEP_FLAG,
     string_flag("key", "The beginning of its key. It selects among machines of the same name."),
     duration_flag("timeout", "How long to wait for all datacenters to confirm.", 10.0),
     FORMAT_FLAG,
@@ -127,22 +130,35 @@ def grant(parsed: Parsed) -> None:
     _show_names(node, names, is_branch=parsed["branch"])
 
 
-@command(_BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
+@command(_BRANCH_FLAG, _KEEP_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def withdraw(parsed: Parsed) -> None:
-    """Revokes a machine's tokens for these services, and takes its instances out of the
-    catalog. With -branch, it instead ends the failover to a branch. It needs acl = "write".
+    """Revokes a machine's tokens and certificates for these services, and takes its instances out of
+    the catalog. It closes the open connections from these services, also those of other machines.
+    With -branch, it instead ends the failover to a branch. It needs acl = "write".
 
     $ proconsul machines withdraw dc2/app7 billing
     """
     node, services = _names(parsed)
     with error_prefix("Error withdrawing names", ApiError):
         names = connect(parsed).machine.withdraw_services(
-            node=node, services=services, branch=parsed["branch"]
+            node=node,
+            services=services,
+            branch=parsed["branch"],
+            keep_connections=parsed["keep-connections"],
         )
     _show_names(node, names, is_branch=parsed["branch"])
-    if not parsed["branch"]:
+    if parsed["branch"]:
+        return
+    out(
+        f"Our proxies refuse its certificates for {services} in all reachable datacenters with current"
+        " servers. One that release 0.2.0 has signed works until it expires, unless you revoke the machine."
+    )
+    if parsed["keep-connections"]:
+        out("Open connections stay. To close them, repeat this without -keep-connections.")
+    else:
         out(
-            "Its sidecars can still call others until their certificates expire, unless you stop them."
+            f"Open connections from {services} are closed, also those of other machines and those that a"
+            " wildcard allows. If the machine is in a branch, so are all from there to other datacenters."
         )
 
 

@@ -69,9 +69,10 @@ class MachineOperations(ApiGroup[ClientT]):
 
     @operation
     def withdraw_services(
-        self, *, node: str, services: str, branch: bool = False
+        self, *, node: str, services: str, branch: bool = False, keep_connections: bool = False
     ) -> ApiCall[builtins.list[str]]:
-        """Withdraws service names from a machine, and ends its tokens for them.
+        """Withdraws service names from a machine, and ends its tokens, certificates and open
+        connections for them.
 
         It returns the names that the machine has afterwards.
 
@@ -81,11 +82,17 @@ class MachineOperations(ApiGroup[ClientT]):
             node: `NODE` or `DATACENTER/NODE`
             services: The names, separated by commas
             branch: `node` is a branch, and calls may fail over to it for these names
+            keep_connections: Closes no open connections of the mesh
         """
         return ApiCall(
             "DELETE",
             "/v1/operator/machines/services",
-            query={"node": node, "services": services, "branch": branch or None},
+            query={
+                "node": node,
+                "services": services,
+                "branch": branch or None,
+                "keep-connections": keep_connections or None,
+            },
             returns="list[str]",
         )
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from typing import Annotated
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.errors import DomainError, GrantRefusedError
@@ -21,13 +24,18 @@ _KIND_PREFIX = "service:"
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
-class Grant(Struct, frozen=True, order=True):
+class Grant(Struct, frozen=True, order=True, omit_defaults=True):
     """A row of the membership record. A successor under the machine's name does not inherit it."""
 
     enrolment_id: str
     service: str
     changes: int = 0
     """Odd while the name is granted. It only grows, so that no restore undoes a withdrawal."""
+    # Older servers drop the next two fields, and a merge brings them back.
+    withdrawn_s: Annotated[int, Capability.WITHDRAWALS] = 0
+    """The Unix time of the last withdrawal, or 0."""
+    cutoffs: Annotated[int, Capability.WITHDRAWALS] = 0
+    """The number of the last withdrawal that has ended open connections: `0 <= cutoffs <= withdrawals`."""
 
     @property
     def id(self) -> str:
@@ -41,17 +49,35 @@ class Grant(Struct, frozen=True, order=True):
     def is_withdrawn(self) -> bool:
         return self.changes > 0 and not self.is_active
 
+    @property
+    def withdrawals(self) -> int:
+        return self.changes // 2
+
+    def withdrawn(self, now_s: int, *, cuts: bool) -> Grant:
+        """Returns the row that withdraws the name. It ends open connections if `cuts` is True."""
+        row = self.switched(is_active=False)
+        return replace(
+            row,
+            withdrawn_s=now_s if self.is_active else self.withdrawn_s or now_s,
+            cutoffs=row.withdrawals if cuts else row.cutoffs,
+        )
+
     def switched(self, *, is_active: bool) -> Grant:
         """Returns the row that grants or withdraws the name."""
-        return Grant(self.enrolment_id, self.service, self.changes + (is_active != self.is_active))
+        return replace(self, changes=self.changes + (is_active != self.is_active))
 
     def scoped(self, scope: str) -> Grant:
         """Returns the row that counts only for the machines in a `Membership.scope`."""
-        return Grant(scope + self.enrolment_id, self.service, self.changes)
+        return replace(self, enrolment_id=scope + self.enrolment_id)
 
     def merged(self, other: Grant) -> Grant:
-        """Returns the later row."""
-        return max(self, other)
+        """Returns this row with the greater of each number."""
+        return replace(
+            self,
+            changes=max(self.changes, other.changes),
+            withdrawn_s=max(self.withdrawn_s, other.withdrawn_s),
+            cutoffs=max(self.cutoffs, other.cutoffs),
+        )
 
 
 class GrantRequest(WriteRequest, frozen=True):
@@ -64,6 +90,7 @@ class GrantRequest(WriteRequest, frozen=True):
     withdraw: bool = False
     to_branch: bool = False
     """True if the names are those of the branch `target` itself. There is no `node` then."""
+    keep_connections: bool = False
 
 
 def branch_mark(branch: str) -> dict[str, str]:

@@ -45,7 +45,7 @@ SERVERS_MAX = 50
 ROLE_CHANGES_MAX = 100
 """This limit and that of servers are low, because every other branch receives those rows."""
 SCOPED_ROWS_MAX = 6000
-"""The limit for revocations and grants together."""
+"""The limit for revocations and grants together. For a new revocation, the grants do not count."""
 SIGNERS_MAX = 16
 """The limit under one root. Each revoked server costs one signer."""
 GATEWAYS_BYTES_MAX = 64 << 10
@@ -253,12 +253,14 @@ def _scoped_rows(
         grant.scoped(scope)
         for grant in updates.grants.values()
         if (Revoked.MACHINE, grant.enrolment_id) in subjects
-        and grant > record.grant(grant.enrolment_id, grant.service, branch)
+        and (held := record.grant(grant.enrolment_id, grant.service, branch)).merged(grant) != held
     )
     used = {row.id for row in stored}
-    used |= {key for key in record.grants if key.startswith(scope)}
+    grants = {key for key in record.grants if key.startswith(scope)}
+    used |= grants
     for scoped in new:
-        if scoped.id in used or len(used) < SCOPED_ROWS_MAX:
+        limit = SCOPED_ROWS_MAX + (len(grants) if isinstance(scoped, Revocation) else 0)
+        if scoped.id in used or len(used) < limit:
             used.add(scoped.id)
             yield scoped
 

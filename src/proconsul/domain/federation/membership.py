@@ -7,6 +7,7 @@ whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import reduce
 from typing import Any, Protocol, Self, TypeAlias, TypeVar
 
 from msgspec import Struct, field
@@ -332,7 +333,7 @@ class Membership(Struct, frozen=True):
         """Returns the row of a machine's service name. It has no changes if the name was never granted."""
         blank = Grant(enrolment_id, service)
         rows = (self.grants.get(scope + blank.id, blank) for scope in {"", self.scope(datacenter)})
-        return replace(blank, changes=max(row.changes for row in rows))
+        return reduce(Grant.merged, rows, blank)
 
     def granted(self, datacenter: str = "") -> dict[str, list[str]]:
         """Returns the sorted service names by enrolment ID. Outside a branch, its names need `datacenter`."""

@@ -139,6 +139,8 @@ def _of_permissions(before: Membership, after: Membership) -> Iterator[Membershi
             owner = _owner(after, row.subject)
             yield {"op": f"revoke-{row.kind}", **owner, "id": subject[:KEY_CHARS]}
     for grant in grants:
+        if grant.id in before.grants and before.grants[grant.id].changes == grant.changes:
+            continue
         operation = "grant" if grant.is_active else "withdraw"
         yield {"op": operation, **_owner(after, grant.enrolment_id), "service": grant.service}
 

@@ -12,7 +12,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
-from proconsul.domain.federation import exclusions
+from proconsul.domain.federation import ended_grants, exclusions
 from proconsul.domain.federation.generations import attested, latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import (
@@ -161,6 +161,10 @@ class _Identities:
             services=tuple(sorted(self._services.get(enrolment_id, ()))) if is_cut else (),
             ends_tunnels=is_cut and exclusions.may_have_tunnel(record, machine),
         )
+        for grant in () if scope else ended_grants.grants_of(record, machine):
+            cut = TombstoneGroup(is_cut=True, services=(grant.service,))
+            for number in ended_grants.cutoffs_of(record, grant, machine.datacenter):
+                yield fingerprint(ended_grants.CUTOFF, f"{grant.id}/{number}"), cut
         yield fingerprint(Revoked.MACHINE, enrolment_id), group
         for token in () if scope else self._tokens[machine.id]:
             yield fingerprint(Revoked.TOKEN, token.id), _PLAIN

@@ -36,7 +36,7 @@ _SCOPED = re.compile(rf"([a-z0-9_-]+)@([0-9]{{1,18}}){SCOPE_END}(.*)")
 
 
 def fingerprint(kind: str, subject: str) -> bytes:
-    """Returns the tombstone of an identity. `kind` is one of `Revoked`, or `NAME`."""
+    """Returns the tombstone of an identity. `kind` is one of `Revoked`, `NAME` or `ended_grants.CUTOFF`."""
     name = f"proconsul tombstone {kind}/{subject}".encode(errors="replace")
     return hashlib.sha256(name).digest()[:FINGERPRINT_BYTES]
 

@@ -7,6 +7,7 @@ import logging
 from collections import defaultdict
 from itertools import islice
 
+from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.membership import Membership, Row
@@ -47,6 +48,9 @@ class BranchBorder:
         self._root_changes = defaultdict[str, TokenBucket](
             lambda: TokenBucket(ROOT_CHANGES_PER_S, ROOT_CHANGES_BURST)
         )
+        self._withdrawals = defaultdict[str, TokenBucket](
+            lambda: TokenBucket(ROOT_CHANGES_PER_S, SERVICES_MAX)
+        )
         self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()
 
@@ -70,6 +74,8 @@ class BranchBorder:
             row
             for row in islice(own, BATCH_ROWS_MAX)
             if not _rewrites_anchors(membership.current, row) or root_changes.take(now)
+            if not _repeats_withdrawal(membership.current, row)
+            or self._withdrawals[branch].take(now)
         ]
         if batch and self._batches[branch].take(now):
             membership.learn_from(branch, Membership.of(*batch))
@@ -89,3 +95,10 @@ def _rewrites_anchors(record: Membership, row: Row) -> bool:
     if isinstance(row, Revocation):
         return row.kind is Revoked.KEY and row.id in record.revocations
     return isinstance(row, BranchRoots | TombstoneBatch)
+
+
+def _repeats_withdrawal(record: Membership, row: Row) -> bool:
+    """Returns True for a further withdrawal of one grant. It changes the anchors, and no quota bounds it."""
+    if not isinstance(row, Grant) or not (known := record.grants.get(row.id)):
+        return False
+    return known.withdrawals > 0 and known.merged(row) != known.switched(is_active=True)

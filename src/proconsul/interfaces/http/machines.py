@@ -54,7 +54,7 @@ async def grant(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def withdraw(api: HttpApi, req: ApiRequest) -> Response:
-    """Withdraws service names from a machine, and ends its tokens for them."""
+    """Withdraws service names from a machine, and ends its tokens and certificates for them."""
     return await _change_grant(api, req, is_withdrawal=True)
 
 
@@ -73,6 +73,7 @@ async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -
         services=services,
         withdraw=is_withdrawal,
         to_branch=to_branch,
+        keep_connections=is_withdrawal and is_set(req, "keep-connections"),
     )
     return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
 

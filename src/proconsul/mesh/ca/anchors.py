@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.domain.federation import exclusions
+from proconsul.domain.federation import ended_grants, exclusions
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.mesh.ca import types as ca
@@ -46,6 +46,8 @@ class AnchorSources(Struct, frozen=True):
     copied: MeshAnchors | None = None
     """The primary's anchors, if this is a branch that has got them."""
     has_gateways: bool = False
+    withdrawals: ended_grants.Withdrawals | None = None
+    """Those of `record`, if they are cached."""
 
 
 class AnchorView:
@@ -57,6 +59,7 @@ class AnchorView:
         self._generation = 0
         self._index = 0
         self._anchors = MeshAnchors()
+        self._withdrawals = ended_grants.WithdrawalCache()
         self._waiting = WatchRegistry()
         self._is_watching = False
 
@@ -111,6 +114,7 @@ class AnchorView:
             suspects=metadata.get(SUSPECT_ROOTS).value or SuspectRoots(),
             copied=metadata.get(FEDERATION_ANCHORS).value if context.is_branch else None,
             has_gateways=context.config.federates_through_gateways,
+            withdrawals=self._withdrawals.get(record),
         )
 
 
@@ -119,24 +123,25 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     here = sources.datacenter
     record = sources.record
     roles = record.roles
-    by_branch = defaultdict[str, list[ListedMachine]](list)
     revoked = exclusions.revoked_machines(record)
-    for machine in revoked:
-        name = machine.datacenter
-        has_been_confined = (roles.confined or {}).get(name, -1) >= machine.incarnation
-        by_branch[name if has_been_confined else ""].append(machine)
+    of_revoked = _latest_markers(record, ((row, exclusions.marker_of(row)) for row in revoked))
+    withdrawals = sources.withdrawals or ended_grants.withdrawals_in(record)
+    of_ended = _latest_markers(
+        record,
+        ((row.machine, row.marker) for row in ended_grants.ended_grants(record, withdrawals)),
+    )
     removed = _removed_holders(record, here)
     excluded = removed.union(map(roles.holder, roles.branches - {here}))
 
     def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
-        markers = map(exclusions.marker_of, by_branch[name][-exclusions.BRANCH_MARKERS_MAX :])
+        markers = of_revoked[name] + sorted(of_ended[name])
         anchors = map(TrustAnchor, certificates)
         # A former primary publishes its earlier root, under which others have intermediates, too.
         holders = removed.union(roles.cutoffs or ()) - {roles.holder(name)}
         return AnchorSet(tuple(anchors), tuple(sorted(holders)), tuple(markers))
 
     others = sorted(roles.branches - {here})
-    markers = map(exclusions.marker_of, by_branch[""][-exclusions.MARKERS_MAX :])
+    markers = of_revoked[""] + sorted(of_ended[""])
     cut_off = {
         holder
         for holder, cuts in (roles.cutoffs or {}).items()
@@ -158,8 +163,14 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
             services=dict(
                 exclusions.revoked_services(record, revoked)
                 + exclusions.pruned_services(record, revoked)
+                + withdrawals.cut_services
             ),
-            branches=_branch_cutoffs(record, others, revoked, record.pruned.cut_machines),
+            branches=_branch_cutoffs(
+                record,
+                others,
+                revoked,
+                record.pruned.cut_machines + withdrawals.cut_datacenters,
+            ),
             tunnels=_branch_cutoffs(record, others, with_tunnels, record.pruned.cut_tunnels),
             at_gateways=sources.has_gateways,
         ),
@@ -167,14 +178,28 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     return _with_copy(found, sources.copied) if sources.copied else found
 
 
+def _latest_markers(
+    record: Membership, rows: Iterable[tuple[ListedMachine, str]]
+) -> defaultdict[str, list[str]]:
+    """Returns the last markers that fit, by the branch of their machine, or "" for all full members."""
+    found = defaultdict[str, list[str]](list)
+    for machine, marker in rows:
+        name = machine.datacenter
+        has_been_confined = (record.roles.confined or {}).get(name, -1) >= machine.incarnation
+        found[name if has_been_confined else ""].append(marker)
+    for branch, markers in found.items():
+        del markers[: -(exclusions.BRANCH_MARKERS_MAX if branch else exclusions.MARKERS_MAX)]
+    return found
+
+
 def _branch_cutoffs(
     record: Membership,
     branches: Sequence[str],
     revoked: Iterable[ListedMachine],
-    pruned: Counter[tuple[str, int]],
+    further: Counter[tuple[str, int]],
 ) -> dict[str, int]:
     """Pruning leaves these counts as they are, so that it neither ends connections nor spares any."""
-    counts = pruned + Counter(row.place[:2] for row in exclusions.cut_machines(record, revoked))
+    counts = further + Counter(row.place[:2] for row in exclusions.cut_machines(record, revoked))
     incarnations = {name: record.roles.incarnation(name) for name in branches}
     return {
         name: number * _INCARNATION_STEP + min(counts[name, number], _INCARNATION_STEP - 1)

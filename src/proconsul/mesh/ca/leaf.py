@@ -3,7 +3,8 @@
 Follows agent/cache-types/connect_ca_leaf.go. The private key is made here and is not sent to the servers. A
 leaf is renewed when about half of its life is over. If its CA is no longer the active one, it is renewed
 within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, or if it is not
-valid by our clock, it is renewed immediately.
+valid by our clock, it is renewed immediately. So is one that the anchors exclude, since its token may
+have outlasted the withdrawal (ADR 62).
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from msgspec.structs import replace
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, Requester
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, signers, signing_request
-from proconsul.mesh.ca.roots import mesh_roots
+from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, markers, signers, signing_request
+from proconsul.mesh.ca.roots import mesh_anchors, mesh_roots
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.agent_cache.types import CA_ROOTS
 from proconsul.rpc import methods
@@ -76,6 +77,8 @@ class _Entry(Struct):
     """The key id of the CA that signed it."""
     authorities: frozenset[str] = frozenset()
     """The key ids of all CAs in its chain: if one of them is a trusted root's, it verifies."""
+    markers: frozenset[str] = frozenset()
+    is_excluded: bool = False
     validity: Validity = Validity(0.0, 0.0)
     share: float = RENEW_FROM
     retry_at: float = 0.0
@@ -93,7 +96,7 @@ class _Entry(Struct):
 
     def due_in_s(self, now: float) -> float:
         due_in_s = min(self.validity.due_in_s(now, self.share), self.forced_at - now)
-        return max(due_in_s, self.retry_at - now)
+        return max(0.0 if self.is_excluded else due_in_s, self.retry_at - now)
 
     def is_orphaned(self, roots: IndexedCARoots) -> bool:
         """Returns True if first the leaf's signer and then its root were replaced.
@@ -126,6 +129,8 @@ class LeafManager:
         self._roots_changed = Signal()
         self._following: asyncio.Task[None] | None = None
         self._watching_clock: asyncio.Task[None] | None = None
+        self._following_anchors: asyncio.Task[None] | None = None
+        self._excluded: frozenset[str] = frozenset()
         self._entries: dict[LeafRequest, _Entry] = {}
         self._trust: tuple[tuple[str, ...], frozenset[str]] = ((), frozenset())
 
@@ -235,6 +240,23 @@ class LeafManager:
                     known = roots.roots
                     self._roots_changed.fire()
 
+    async def _follow_anchors(self) -> None:
+        async with aclosing(mesh_anchors(self._cache, self._roots_request.datacenter)) as coming:
+            async for anchors in coming:
+                if not self._entries:
+                    return
+                self._excluded = frozenset(anchors.local_markers)
+                for entry in self._entries.values():
+                    entry.is_excluded = not self._excluded.isdisjoint(entry.markers)
+                if any(entry.is_excluded for entry in self._entries.values()):
+                    self._roots_changed.fire()
+
+    def _watch_markers(self, entry: _Entry, names: frozenset[str]) -> None:
+        entry.markers = names
+        entry.is_excluded = not self._excluded.isdisjoint(names)
+        if names and (self._following_anchors is None or self._following_anchors.done()):
+            self._following_anchors = self._scope.supervise("connect-anchors", self._follow_anchors)
+
     async def _follow_clock(self) -> None:
         """Reschedules renewals when the wall clock jumps."""
         while self._entries:
@@ -291,6 +313,8 @@ class LeafManager:
             raise DomainError(
                 f"the new leaf {validity.fault(now)}: compare the clocks here and on the servers"
             )
+        if request.service:
+            self._watch_markers(entry, await compute(markers, reply.cert_pem))
         self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
         if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
             asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)

@@ -66,6 +66,13 @@ def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
     return ids[0], frozenset(ids)
 
 
+def markers(chain_pem: str) -> frozenset[str]:
+    """The names by which anchors can exclude the leaf (ADR 62)."""
+    from proconsul.pki.anchors import markers_in
+
+    return markers_in(chain_pem)
+
+
 def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     """A new private key and the signing request for it, in PEM."""
     from proconsul.pki.ca import LeafSubject, leaf_request

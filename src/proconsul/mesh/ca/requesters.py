@@ -6,6 +6,10 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import datacenters_of, machine_of
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.enrolment.grants import service_of
+from proconsul.domain.enrolment.machines import SERVICE_OF_ROLE
+from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.exclusions import (
     gateway_leaf_note,
@@ -14,9 +18,17 @@ from proconsul.domain.federation.exclusions import (
     service_revocations,
 )
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedToken
 from proconsul.domain.federation.server_names import is_server_name
+from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.trust_policy import TrustPolicy
-from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAMES, machine_marker
+from proconsul.domain.mesh.ca.anchors import (
+    CERTIFIED_NAMES,
+    GATEWAY_NAMES,
+    grant_marker,
+    machine_marker,
+    role_marker,
+)
 from proconsul.domain.mesh.ca.types import CASignRequest, Requester
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.net.stream import PeerInfo
@@ -74,13 +86,15 @@ def requester_of(
 async def record_leaf(
     context: ServerContext, request: CASignRequest, service: str
 ) -> tuple[str, ...]:
-    """Notes that machines get a leaf of `service`, and returns their markers. Raises Raft's errors.
+    """Notes that machines get a leaf of `service`, and returns their markers.
 
-    These are the machine that asks, and the one to which the token was issued.
+    These are the machine that asks, and the one to which the token was issued. The first marker is for the
+    serial number. Raises Raft's errors, and `PermissionDeniedError` for the token of a withdrawn name.
     """
     if not context.config.agent_ca.enabled:
         return ()
-    token = context.membership.ledger.listed(request.token)
+    record = context.membership.refresh()
+    token = _machine_token(context, request.token)
     owner = token and Requester(token.datacenter, token.enrolment_id)
     known = dict.fromkeys(row for row in (request.requester, owner) if row)
     requesters = sorted(known, key=lambda row: not row.enrolment_id)
@@ -94,8 +108,40 @@ async def record_leaf(
     for requester in requesters:
         if requester.enrolment_id:
             await context.update_record(CERTIFIED_NAMES, with_name, requester.enrolment_id)
-    holder = context.membership.roles.holder
-    return tuple(machine_marker(holder(row.datacenter), row.enrolment_id) for row in requesters)
+    markers = []
+    for row in requesters:
+        machine = machine_marker(record.roles.holder(row.datacenter), row.enrolment_id)
+        if token and token.kind in SERVICE_OF_ROLE and row == owner:
+            markers.append(role_marker(machine, token.kind))
+        elif row.enrolment_id:
+            # A service's token also gets leaves in the name of its sidecar.
+            grant = record.grant(
+                row.enrolment_id, name.removesuffix(SIDECAR_SUFFIX), row.datacenter
+            )
+            markers.append(grant_marker(machine, grant.service, grant.withdrawals))
+        markers.append(machine)
+    return tuple(markers)
+
+
+def _machine_token(context: ServerContext, secret: str) -> ListedToken | None:
+    """Returns the row of a machine's token. Raises `PermissionDeniedError` if its name is withdrawn.
+
+    That may have happened since the token was resolved, and the leaf would then belong to the next grant.
+    """
+    ledger = context.membership.ledger
+    token = ledger.listed(secret)
+    stored = context.store.acl.token_by_secret(secret).value
+    # The row of a clone has no kind, and replication may bring a token before its row.
+    if stored and (described := owner_of(stored)):
+        if token:
+            token = replace(token, kind=token.kind or described.kind)
+        elif holders := ledger.record.members(described.datacenter, described.node):
+            token = token_row(holders[0], described.kind, secret, stored.accessor_id)
+    if token and (service := service_of(token.kind)) and not ledger.is_valid(token):
+        raise PermissionDeniedError(
+            f"this token of {token.node} for {service} is revoked: see `proconsul machines list`"
+        )
+    return token
 
 
 async def publish_gateway_leaves(context: ServerContext) -> None:

@@ -1,4 +1,4 @@
-"""Follows the roots of the mesh's CA through the agent's cache."""
+"""Follows the roots and the anchors of the mesh's CA through the agent's cache."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import logging
 from collections.abc import AsyncGenerator
 from functools import partial
 
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.reads.agent_cache.cache import Cache
-from proconsul.reads.agent_cache.types import CA_ROOTS
+from proconsul.reads.agent_cache.types import CA_ANCHORS, CA_ROOTS
 from proconsul.rpc.follow import follow
 
 log = logging.getLogger("proconsul.agent.connect")
@@ -30,3 +31,13 @@ def mesh_roots(cache: Cache, datacenter: str) -> AsyncGenerator[IndexedCARoots, 
         return (await cache.get(CA_ROOTS, request))[0]
 
     return follow(fetch, partial(log.debug, "roots of the mesh CA cannot be fetched: %s"))
+
+
+def mesh_anchors(cache: Cache, datacenter: str) -> AsyncGenerator[MeshAnchors, None]:
+    """Yields the anchors now, after each change, and when a query times out. Errors are retried."""
+
+    async def fetch(index: int) -> MeshAnchors:
+        request = DCSpecificRequest(datacenter=datacenter, min_query_index=index)
+        return (await cache.get(CA_ANCHORS, request))[0]
+
+    return follow(fetch, partial(log.debug, "anchors of the mesh cannot be fetched: %s"))

@@ -30,9 +30,10 @@ from proconsul.domain.mesh.ca.anchors import (
     MeshAnchors,
     SuspectRoots,
     TrustAnchor,
+    grant_marker,
     machine_marker,
     marked_serial,
-    serial_tag,
+    serial_tags,
 )
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
@@ -113,6 +114,7 @@ def test_openssl_takes_the_anchor_of_an_rsa_root_as_self_signed() -> None:
 
 def test_the_largest_anchor_keeps_the_check_of_the_trust_domain() -> None:
     markers = tuple(machine_marker("dc1.0", str(n)) for n in range(exclusions.MARKERS_MAX))
+    markers += tuple(grant_marker(marker, "web", 0) for marker in markers)
     holders = tuple(f"shop{number}.0" for number in range(100))
     assert is_anchored(bundle(AnchorSet((TrustAnchor(ROOT.pem),), holders, markers)))
 
@@ -135,7 +137,7 @@ async def test_leaves_keep_to_the_name_constraints_of_an_operators_root(permitte
     request = leaf_request(LeafSubject("web", web.uri), load_key(OTHER.key_pem))
     leaf = await dc1.signer.sign(request, web, (exclusions.marker_of(MACHINE),))
     assert accepted(leaf, OTHER.key_pem, dc1.roots_pem)
-    assert bool(serial_tag(leaf.serial_number)) == isinstance(permitted, x509.DNSName)
+    assert bool(serial_tags(leaf.serial_number)) == isinstance(permitted, x509.DNSName)
 
 
 def test_a_proxy_that_has_missed_a_removal_closes_the_predecessors_connections() -> None:
@@ -176,8 +178,8 @@ def test_an_old_root_stays_while_a_datacenter_is_silent_or_signs_under_it() -> N
 
 def test_a_serial_number_names_its_marker() -> None:
     serial = marked_serial("00ab000000000001@x", 7).to_bytes(15).hex(":")
-    assert serial_tag(serial) == "00ab000000000001@"
-    assert serial_tag("07") == serial_tag("ff" * 20) == ""
+    assert serial_tags(serial) == ("00ab000000000001@", "00ab00000000000100000000@")
+    assert serial_tags("07") == serial_tags("ff" * 20) == ()
 
 
 def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:

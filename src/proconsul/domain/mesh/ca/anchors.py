@@ -19,7 +19,8 @@ GATEWAY_NAME = "/gateway"
 GATEWAY_NAMES = frozenset({GATEWAY_NAME, WILDCARD})
 """A machine with one of these certified names may have had that leaf."""
 _TAG_DIGITS = 16
-_COUNTER_BITS = 64
+_GRANT_DIGITS = 8
+_COUNTER_DIGITS = 8
 
 
 def holder_domain(holder: str) -> str:
@@ -35,19 +36,37 @@ def machine_marker(holder: str, enrolment_id: str) -> str:
     return f"{_tag(f'{holder}/{enrolment_id}')}@{holder_domain(holder)}"
 
 
+def grant_marker(machine: str, service: str, term: int) -> str:
+    """Returns the address by which a leaf names one service on the machine with the marker `machine`.
+
+    `term` counts the earlier withdrawals of that name, so a new grant revives no leaf.
+    """
+    return machine.replace("@", f"{_tag(f'{service}/{term}')[:_GRANT_DIGITS]}@")
+
+
+def role_marker(machine: str, role: str) -> str:
+    """Returns the `grant_marker` for the token of a role. No service has a negative term."""
+    return grant_marker(machine, role, -1)
+
+
 def _tag(name: str) -> str:
     return hashlib.sha256(name.encode(errors="replace")).hexdigest()[:_TAG_DIGITS]
 
 
 def marked_serial(marker: str, counter: int) -> int:
-    """Returns a serial number that names the machine, too. Native applications report nothing else."""
-    return int(marker[:_TAG_DIGITS], 16) << _COUNTER_BITS | counter
+    """Returns a serial number that contains the marker, too. Native applications report nothing else."""
+    tags = marker.partition("@")[0].ljust(_TAG_DIGITS + _GRANT_DIGITS, "0")
+    step = 1 << 4 * _COUNTER_DIGITS
+    return int(tags, 16) * step + counter % step
 
 
-def serial_tag(serial: str) -> str:
-    """Returns how the marker in a serial number (hex, with colons) begins, or "" if it has none."""
-    digits = serial.replace(":", "").lower().lstrip("0")[: -_COUNTER_BITS // 4]
-    return f"{digits:0>{_TAG_DIGITS}}@" if 0 < len(digits) <= _TAG_DIGITS else ""
+def serial_tags(serial: str) -> tuple[str, ...]:
+    """Returns how the markers of the machine and of its grant begin, if a serial number (hex) has any."""
+    digits = serial.replace(":", "").lower().lstrip("0")[:-_COUNTER_DIGITS]
+    if not _GRANT_DIGITS < len(digits) <= _TAG_DIGITS + _GRANT_DIGITS:
+        return ()
+    tags = digits.zfill(_TAG_DIGITS + _GRANT_DIGITS)
+    return f"{tags[:_TAG_DIGITS]}@", f"{tags}@"
 
 
 class TrustAnchor(GoStruct, frozen=True, order=True):
@@ -74,11 +93,11 @@ class Cutoffs(GoStruct, frozen=True):
     at_gateways: bool = False
     """True if other datacenters call through mesh gateways, which then end their connections alone."""
     services: dict[str, int] = field(default_factory=dict)
-    """The revoked machines that had a leaf of each service, by its folded name or `*`."""
+    """The revoked machines that had a leaf of each service, and its withdrawals, by folded name or `*`."""
     branches: dict[str, int] = field(default_factory=dict)
-    """The removals and the revoked machines of each other branch."""
+    """The removals, revoked machines and withdrawals of each other branch."""
     tunnels: Annotated[dict[str, int] | UnsetType, Capability.REACHABILITY] = UNSET
-    """Like `branches`, without machines that cannot have opened a tunnel. Older servers send none."""
+    """Like `branches`, without events that cannot concern a tunnel. Older servers send none."""
 
     @property
     def _of_everybody(self) -> int:
@@ -109,6 +128,11 @@ class MeshAnchors(QueryMeta, frozen=True):
     branches: dict[str, AnchorSet] = field(default_factory=dict)
     """All other branches. One that has not published its roots yet has no anchors."""
     cutoffs: Cutoffs = Cutoffs()
+
+    @property
+    def local_markers(self) -> tuple[str, ...]:
+        """The excluded markers of this datacenter and of all full members."""
+        return *self.federation.excluded_markers, *self.own.excluded_markers
 
     @classmethod
     def of_roots(cls, roots: IndexedCARoots) -> MeshAnchors:

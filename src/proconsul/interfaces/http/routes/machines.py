@@ -108,14 +108,15 @@ OPERATIONS = (
         handler=machines.withdraw,
         cost=Cost.WRITE,
         description=(
-            "Withdraws service names from a machine, and ends its tokens for them. It returns the "
-            "names that the machine has afterwards."
+            "Withdraws service names from a machine, and ends its tokens, certificates and open "
+            "connections for them. It returns the names that the machine has afterwards."
         ),
         needs=["acl:write"],
         parameters=[
             QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
             QueryParameter("services", str, "The names, separated by commas", is_required=True),
             _BRANCH,
+            QueryParameter("keep-connections", PRESENCE, "Closes no open connections of the mesh"),
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=billing",

@@ -1,0 +1,151 @@
+"""Derives from the membership record which leaves are refused although their machine is not revoked (ADR 62).
+
+A machine loses a name by a withdrawal, with a role, or when it is replaced or retired. `exclusions` has the
+revocations, whose limits are separate.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import NamedTuple
+
+from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.enrolment.machines import EDGE, SERVICE_OF_ROLE
+from proconsul.domain.federation.exclusions import BRANCH_MARKERS_MAX, MARKERS_MAX, marker_of
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_enrolment, by_kind, changed_enrolment
+from proconsul.domain.federation.membership_rows import SCOPE_END, ListedMachine, Revoked
+from proconsul.domain.federation.row_maps import grouped, lookup
+from proconsul.domain.mesh.ca.anchors import grant_marker, role_marker
+
+WITHDRAWALS_MAX = 32
+"""How many of the latest withdrawals of one name from one machine are excluded."""
+CUTOFFS_MAX = 256
+"""The limit of the same for open connections. A machine gets no more tokens than that."""
+PRECEDENCE_S = 72 * 3600
+"""For the default life of a leaf, a withdrawal outranks later routine events such as retirements."""
+CUTOFF = "cutoff"
+"""The kind of tombstone for `GRANT/NUMBER`, with a number from `cutoffs_of`."""
+
+
+class EndedGrant(NamedTuple):
+    """A marker to exclude. If there are too many, those with the highest `rank` stay."""
+
+    rank: tuple[int, int]
+    marker: str
+    machine: ListedMachine
+
+
+class Withdrawals(NamedTuple):
+    """The effect of all withdrawals in a record."""
+
+    ended: list[EndedGrant]
+    cut_services: Counter[str]
+    """The cutoffs by service. Those of other branches do not count."""
+    cut_datacenters: Counter[tuple[str, int]]
+    """The cutoffs by datacenter and incarnation."""
+
+
+class WithdrawalCache:
+    """Keeps the last result of `withdrawals_in`, because most changes of the record do not affect it."""
+
+    def __init__(self) -> None:
+        self._sources: object = None
+        self._result = Withdrawals([], Counter(), Counter())
+
+    def get(self, record: Membership) -> Withdrawals:
+        """Returns the withdrawals of a record. The caller must not change them."""
+        grants = grouped(record.grants, _was_withdrawn).get(True)
+        sources = grants, _with_withdrawals(record), record.roles, record.tombstones
+        if sources != self._sources:
+            self._result = withdrawals_in(record)
+            self._sources = sources
+        return self._result
+
+
+def withdrawals_in(record: Membership) -> Withdrawals:
+    """Evaluates the grants. The cost does not grow with their counters, which a branch can choose."""
+    found = Withdrawals([], Counter(), Counter())
+    for grant in lookup(record.grants, _was_withdrawn, True):
+        if SCOPE_END not in grant.enrolment_id:
+            found.cut_services[grant.service] += len(cutoffs_of(record, grant))
+    by_holder = defaultdict[tuple[str, int], dict[Grant, ListedMachine]](dict)
+    for machine in _with_withdrawals(record):
+        by_holder[machine.place[:2]].update(dict.fromkeys(grants_of(record, machine), machine))
+    for holder, grants in by_holder.items():
+        found.cut_datacenters[holder] = sum(
+            len(cutoffs_of(record, row, holder[0])) for row in grants
+        )
+        limit = BRANCH_MARKERS_MAX if record.roles.was_branch(*holder) else MARKERS_MAX
+        found.ended.extend(islice(_latest_first(grants), limit))
+    found.ended.sort()
+    return found
+
+
+def _latest_first(grants: Mapping[Grant, ListedMachine]) -> Iterator[EndedGrant]:
+    for grant in sorted(grants, key=lambda row: (-row.withdrawn_s, row.id)):
+        machine = grants[grant]
+        for term in range(grant.withdrawals)[::-1][:WITHDRAWALS_MAX]:
+            marker = grant_marker(marker_of(machine), grant.service, term)
+            yield EndedGrant((grant.withdrawn_s + PRECEDENCE_S, term), marker, machine)
+
+
+def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGrant]:
+    """Returns the markers to exclude, in ascending order of rank."""
+    return sorted((*withdrawals.ended, *_of_dropped_roles(record), *_of_departed_machines(record)))
+
+
+def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:
+    """The record lacks a machine's earlier roles, so all count that it does not have now."""
+    changed = filter(None, grouped(record.revocations, changed_enrolment))
+    for machine in lookup(record.machines, by_enrolment, *changed):
+        for role in SERVICE_OF_ROLE:
+            if role not in machine.roles and record.role_changes_of(machine):
+                marker = role_marker(marker_of(machine), role)
+                yield EndedGrant((machine.enrolled_s, 0), marker, machine)
+
+
+def _of_departed_machines(record: Membership) -> Iterator[EndedGrant]:
+    """Yields the replaced and retired machines that have had a name."""
+    revocations = lookup(record.revocations, by_kind, Revoked.MACHINE)
+    enrolments = {row.subject.rpartition(SCOPE_END)[2] for row in revocations}
+    for machine in lookup(record.machines, by_enrolment, *enrolments):
+        end = record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
+        is_revoked = record.revocation(Revoked.KEY, machine.key_id, machine.datacenter)
+        if end and not is_revoked and (EDGE in machine.roles or _rows_of(record, machine)):
+            yield EndedGrant((end.at_s, 0), marker_of(machine), machine)
+
+
+def grants_of(record: Membership, machine: ListedMachine) -> list[Grant]:
+    """Returns a row without a scope for each name that a machine has or had."""
+    names = sorted({row.service for row in _rows_of(record, machine)})
+    return [record.grant(machine.enrolment_id, name, machine.datacenter) for name in names]
+
+
+def _rows_of(record: Membership, machine: ListedMachine) -> list[Grant]:
+    owner = machine.enrolment_id
+    return lookup(record.grants, by_enrolment, owner, record.scope(machine.datacenter) + owner)
+
+
+def cutoffs_of(record: Membership, grant: Grant, branch: str = "") -> range:
+    """Returns the numbers of a grant's cutoffs that no tombstone counts yet. They are pruned in order."""
+    incarnation = record.roles.incarnation(branch)
+    numbers = range(min(grant.cutoffs, CUTOFFS_MAX))
+
+    def is_unpruned(number: int) -> bool:
+        return not record.pruned.has(CUTOFF, f"{grant.id}/{number}", branch, incarnation)
+
+    return numbers if is_unpruned(0) else numbers[bisect_left(numbers, True, key=is_unpruned) :]
+
+
+def _with_withdrawals(record: Membership) -> list[ListedMachine]:
+    grants = lookup(record.grants, _was_withdrawn, True)
+    enrolments = {row.enrolment_id.rpartition(SCOPE_END)[2] for row in grants}
+    return lookup(record.machines, by_enrolment, *enrolments)
+
+
+def _was_withdrawn(grant: Grant) -> bool:
+    return grant.withdrawals > 0
