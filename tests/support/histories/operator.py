@@ -79,7 +79,9 @@ class Operator:
             result = server.try_run(expulsion.command)
             if "before it joined, add -force" in result.output:
                 result = server.try_run(f"federation remove -force {expulsion.datacenter}")
-            assert result.status in (0, UNCONFIRMED), result.output
+            # An earlier disk may have pruned the machine already. The thieves check that it stays out.
+            is_pruned = expulsion.has_spread and "is listed: see" in result.output
+            assert is_pruned or result.status in (0, UNCONFIRMED), result.output
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 
     def finish_expulsions(self, datacenter: str = "") -> None:
