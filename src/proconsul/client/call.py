@@ -160,8 +160,10 @@ def required(call: ApiCall[T | None]) -> ApiCall[T]:
     return strict
 
 
-def flag(is_set: bool | None) -> str | None:
-    """Returns the value of a parameter of which only the presence counts."""
+def flag(is_set: object) -> str | None:
+    """Returns the value of a parameter of which only the presence counts. Raises TypeError for a string."""
+    if isinstance(is_set, str):  # "false" would turn it on
+        raise TypeError(f"expected True or False, but got the string {is_set!r}")
     return "" if is_set else None
 
 

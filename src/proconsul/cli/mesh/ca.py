@@ -46,7 +46,7 @@ def set_config(parsed: Parsed) -> None:
     # Go's decoder accepts keys in any case, and ignores unknown ones.
     names = {key.lower(): key for key in _TAKEN}
     body = {names[key.lower()]: value for key, value in given.items() if key.lower() in names}
-    force = parsed["force-without-cross-signing"] or None
+    force = parsed.given.get("force-without-cross-signing")  # false overrides the file, too
     with error_prefix("Error setting CA configuration"):
         connect(parsed).mesh.set_ca_configuration(force_without_cross_signing=force, body=body)
     out("Configuration updated!")

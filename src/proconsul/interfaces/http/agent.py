@@ -22,6 +22,7 @@ from proconsul.interfaces.http.errors import (
     refused,
 )
 from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
 from proconsul.net.http import Response
@@ -163,7 +164,7 @@ async def host(api: HttpApi, req: ApiRequest) -> Response:
 
 async def join(api: HttpApi, req: ApiRequest) -> Response:
     """Joins the gossip pool of another agent."""
-    wan = bool(req.first("wan"))
+    wan = bool(req.first("wan")) and is_set(req, "wan")  # as in Consul, it needs a value
     if wan and api.config.federates_through_gateways:
         raise HttpError(
             500, "WAN join is disabled when wan federation via mesh gateways is enabled"

@@ -119,7 +119,7 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     """Registers or replaces an instance."""
     with decode_errors("Request decode failed"):
         definition = await api.decode(_definition, req.request.body)
-    replace = req.params.get("replace-existing-checks", ["false"])[0] in {"", "true"}
+    replace = req.has("replace-existing-checks")
     api.on_definition(definition)
     await api.agent.guarded.add_service(
         definition, replace_existing_checks=replace, token=api.token(req)

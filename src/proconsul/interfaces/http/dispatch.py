@@ -14,6 +14,7 @@ from proconsul.domain.errors import AclDisabledError
 from proconsul.interfaces.http.api import Handler, HandlerResult, HttpApi, Route, complete
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.operation import ApiOperation, Deferred, Trait
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
@@ -85,6 +86,8 @@ def _path_forms(operations: Sequence[ApiOperation]) -> list[_PathForm]:
 def _handler_of(operation: ApiOperation) -> Handler:
     declared = operation.handler
     handler = partial(_load_and_handle, declared) if isinstance(declared, Deferred) else declared
+    if switches := operation.switches:
+        handler = partial(_drop_false_switches, switches, handler)
     return partial(_require_acls, handler) if Trait.NEEDS_ACLS in operation.traits else handler
 
 
@@ -105,6 +108,16 @@ def _by_path_then_method(forms: list[_PathForm], api: HttpApi, req: ApiRequest) 
     if method not in form.handlers:
         raise HttpError(405, f"method {method} not allowed", b"Allow: %b\r\n" % allowed)
     return form.handle(api, req)
+
+
+def _drop_false_switches(
+    switches: tuple[str, ...], handler: Handler, api: HttpApi, req: ApiRequest
+) -> HandlerResult:
+    """Makes `?recurse=false` the same as no `recurse`. Consul would delete the tree."""
+    for name in switches:
+        if req.has(name) and not is_set(req, name):
+            del req.params[name]
+    return handler(api, req)
 
 
 def _require_acls(handler: Handler, api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -1,7 +1,7 @@
 """The declaration of one operation of the HTTP API (ADR 58).
 
-Routing, the reference pages, the OpenAPI description and the client are derived from it. It does not check
-requests: handlers parse their input and check permissions, because their errors must be those of Consul.
+Routing, the reference pages, the OpenAPI description and the client are derived from it. The router checks
+only the switches. Handlers parse all other input and check permissions, since their errors must be Consul's.
 """
 
 from __future__ import annotations
@@ -144,6 +144,13 @@ class ApiOperation(Struct, frozen=True, kw_only=True):
     def pattern(self) -> str:
         """The path up to its first parameter, by which the router finds it."""
         return self.path.partition(":")[0]
+
+    @property
+    def switches(self) -> tuple[str, ...]:
+        """The `PRESENCE` parameters of a write. The router removes them if their value is false."""
+        if self.method == "GET":  # clients of Consul send any value with reads
+            return ()
+        return tuple(parameter.name for parameter in self.parameters if parameter.type is PRESENCE)
 
     @property
     def summary(self) -> str:

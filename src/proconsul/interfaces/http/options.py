@@ -13,6 +13,7 @@ from proconsul.domain.options import QuerySource
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_uint64
 from proconsul.util import unsupported
+from proconsul.util.gobool import parse_bool
 from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000
@@ -188,8 +189,11 @@ def refuse_other_places(
 
 
 def is_set(req: ApiRequest, name: str) -> bool:
-    """Reads a boolean parameter that Consul lacks. Raises `HttpError` for a value that is not one."""
-    value = req.first(name)
-    if value not in ("", "1", "true", "0", "false"):
-        raise bad_request(f"?{name} must be true or false")
-    return req.has(name) and value not in ("0", "false")
+    """Reads a switch, which is on without a value or with a true one of Go's ParseBool.
+
+    Raises `HttpError` for a value that is not a boolean, and for values that contradict each other.
+    """
+    values = {parse_bool(value or "true") for value in req.params.get(name, ())}
+    if None in values or len(values) > 1:
+        raise bad_request(f"?{name} must be either true or false")
+    return True in values

@@ -17,10 +17,10 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.util.gobool import parse_bool
 
 
 async def plan_promotion(api: HttpApi, req: ApiRequest) -> Response:
@@ -35,8 +35,8 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _promote(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
     target = req.required_rest("Missing datacenter name").lower()
-    force = parse_bool(req.first("force") or "true") if req.has("force") else False
-    if force is None or req.has("dry-run"):
+    force = is_set(req, "force")
+    if req.has("dry-run"):
         raise bad_request("The only parameter is force=true or force=false. For a dry run, use GET")
     request = PromoteRequest(target=target, force=force, dry_run=dry_run, token=api.token(req))
     try:

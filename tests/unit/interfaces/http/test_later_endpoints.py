@@ -249,6 +249,6 @@ def test_places_that_do_not_exist_are_refused(name: str) -> None:
 @pytest.mark.parametrize("command", ["remove", "confine"])
 async def test_a_malformed_keep_connections_is_refused_and_closes_nothing(command: str) -> None:
     api, agent = make()
-    target = f"/v1/operator/federation/{command}/dc2?keep-connections=True"
+    target = f"/v1/operator/federation/{command}/dc2?keep-connections=yes"
     assert (await send_request(api, "PUT", target)).status == 400
     assert not agent.calls

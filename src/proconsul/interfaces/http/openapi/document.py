@@ -96,7 +96,10 @@ def _operation(builder: SchemaBuilder, operation: ApiOperation, tag: str) -> dic
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in PLACEHOLDER.findall(operation.path)
     ]
-    own = [_parameter(builder, parameter) for parameter in operation.parameters]
+    own = [
+        _parameter(builder, parameter, is_switch=parameter.name in operation.switches)
+        for parameter in operation.parameters
+    ]
     shared = [
         {"$ref": f"#/components/parameters/{parameter.name}"}
         for feature in operation.supports
@@ -125,14 +128,18 @@ def _operation(builder: SchemaBuilder, operation: ApiOperation, tag: str) -> dic
     return described
 
 
-def _parameter(builder: SchemaBuilder, parameter: QueryParameter) -> dict[str, Any]:
+def _parameter(
+    builder: SchemaBuilder, parameter: QueryParameter, *, is_switch: bool = False
+) -> dict[str, Any]:
     described: dict[str, Any] = {
         "name": parameter.name,
         "in": "query",
         "description": _without_links(parameter.meaning),
         "required": parameter.is_required,
     }
-    if parameter.type is PRESENCE:  # `?recurse=false` would recurse, so false is not a valid value
+    if is_switch:
+        described |= {"schema": {"type": "boolean"}, "allowEmptyValue": True}
+    elif parameter.type is PRESENCE:  # a read with `?stale=false` is stale, so false is not valid
         described |= {"schema": {"type": "boolean", "enum": [True]}, "allowEmptyValue": True}
     else:
         described["schema"] = builder.schema(parameter.type)
