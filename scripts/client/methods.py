@@ -142,7 +142,8 @@ class _Method:
         content = success.get("x-returns") or success.get("content")
         if not content:
             return "None", "as_none"
-        if next(iter(content)) != _JSON or self._operation.get("x-streams"):
+        streams_result = self._operation.get("x-streams") and "requestBody" not in self._operation
+        if next(iter(content)) != _JSON or streams_result:
             return "bytes", "as_bytes"
         schema = content[_JSON]["schema"]
         variants = [parameter.get("x-returns", {}) for parameter in self._operation["parameters"]]

@@ -10,6 +10,7 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json, cli
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.snapshots_support import listed, next_good, reload, report, snapshot
+from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
 from tests.support.s3_support import BUCKET, KEY_ID, SECRET, s3_server
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
@@ -60,3 +61,17 @@ def test_a_lost_datacenter_is_restored_from_s3(
         assert '"kept"' in snapshot(new, "decode", f"-config-dir={new.path}", restored)
         assert {backup, empty["Location"], restored} <= set(listed(new))
         assert foreign <= s3.objects()
+
+        status, _, warning = cli(new, OURS, "snapshot", "status")
+        assert (status, "unencrypted while new leads" in warning) == (0, True), warning
+        reload(new, snapshot={"retain": 1, "encrypt_to": [PUBLIC_KEY]})
+        until(lambda: report(new)["Last"]["EncryptedTo"], step=0.2)
+        encrypted = report(new)["Last"]["Location"]
+        stored = s3.client.get_object(Bucket=BUCKET, Key=encrypted.split("/", 3)[3])["Body"].read()
+        assert stored.startswith(b"age-encryption.org/v1")
+        assert cli(new, OURS, "snapshot", "status")[::2] == (0, "")
+        assert empty["Location"] not in listed(new)
+        call_json(new, "PUT", "/v1/kv/kept", "43")
+        (key := tmp_path / "key").write_text(PRIVATE_KEY)
+        snapshot(new, "restore", f"-config-dir={new.path}", f"-decrypt-with={key}", encrypted)
+        assert call_json(new, "GET", "/v1/kv/kept?raw") == 42

@@ -104,7 +104,8 @@ def _print_next_steps(result: SetupResult) -> None:
         out(
             f"\n{spec.machine.name} has the state of the snapshot. Start the other machines of"
             f" {spec.datacenter}, invite\nthose that have lost their files, and check the result with"
-            " `proconsul federation status`."
+            " `proconsul federation status`.\nYour own tokens that were deleted after the snapshot work"
+            " again: review `proconsul acl token list`."
         )
     elif result.is_first_run and spec.invitation and token.exists():
         out(f"\nThe token in {token} may do everything in {spec.datacenter}.")

@@ -6,7 +6,7 @@ import io
 import tempfile
 from pathlib import Path
 
-from proconsul.cli.command import API_FLAGS, command, connect, out
+from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG, ENCRYPT_FLAG, read_recipients
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.client import Client, calls
@@ -14,6 +14,7 @@ from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.runtime import portable
 from proconsul.runtime.age import AgeError
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
+from proconsul.util.printable import printable
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
@@ -130,6 +131,7 @@ def restore(parsed: Parsed) -> None:
     """Replaces the state of all servers by a saved one, ACLs included. It is meant for
     the recovery from a disaster, best into a fresh cluster. All servers should be up
     while it runs. With ACLs it needs a token that may do everything.
+    It lists the deleted tokens that work again.
 
     $ proconsul snapshot restore backup.snap
     $ proconsul snapshot restore -decrypt-with operator.key backup.snap.age
@@ -140,5 +142,25 @@ def restore(parsed: Parsed) -> None:
     if not parsed["force"]:
         _check_datacenter(file_argument(parsed), client)
     with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
-        client.snapshot.restore(file, force=parsed["force"])
+        response = client.send(calls.snapshot.restore(file, force=parsed["force"]))
     out("Restored snapshot")
+    if not response.body:  # Consul and older agents send no report
+        return
+    report = response.result()
+    if not report.tokens_compared:
+        out(
+            "Tokens that were deleted after the snapshot work again, and these servers cannot tell"
+            " which. Review `proconsul acl token list`."
+        )
+    elif report.revived_tokens:
+        rows = [
+            (
+                printable(token.accessor_id),
+                "local" if token.local else "global",
+                printable(token.description),
+            )
+            for token in report.revived_tokens
+        ]
+        out("\nWarning: these deleted tokens work again:\n")
+        out(columnize([("AccessorID", "Scope", "Description"), *rows]))
+        out("\nTo revoke one again, run `proconsul acl token delete -accessor-id ID`.")

@@ -3,17 +3,19 @@
 
 from __future__ import annotations
 
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
     ClientT,
     as_bytes,
-    as_none,
     operation,
     raw_body,
 )
+
+if TYPE_CHECKING:
+    from proconsul.client import models
 
 
 class SnapshotOperations(ApiGroup[ClientT]):
@@ -38,8 +40,11 @@ class SnapshotOperations(ApiGroup[ClientT]):
     @operation
     def restore(
         self, body: bytes | str | IO[bytes], *, force: bool = False, dc: str | None = None
-    ) -> ApiCall[None]:
+    ) -> ApiCall[models.RestoreReport]:
         """Replaces the whole state of a datacenter by the snapshot in the body.
+
+        `RevivedTokens` lists the deleted tokens that work again. `TokensCompared` is false if the
+        servers cannot tell. An encrypted snapshot is refused: decrypt it first.
 
         Permissions: acl:write.
 
@@ -51,5 +56,5 @@ class SnapshotOperations(ApiGroup[ClientT]):
             "/v1/snapshot",
             query={"force": force or None, "dc": dc or None},
             body=raw_body(body),
-            returns=as_none,
+            returns="RestoreReport",
         )

@@ -268,8 +268,10 @@ _MODULES = {
     "ReplicationRow": "federation",
     "RequestNormalization": "config",
     "ResourceReference": "config",
+    "RestoreReport": "snapshot",
     "RetryFilter": "config",
     "RetryPolicyBackOff": "config",
+    "RevivedToken": "snapshot",
     "RevocationReport": "machine",
     "RingHashConfig": "config",
     "RootCause": "federation",
@@ -627,8 +629,10 @@ __all__ = [
     "ReplicationRow",
     "RequestNormalization",
     "ResourceReference",
+    "RestoreReport",
     "RetryFilter",
     "RetryPolicyBackOff",
+    "RevivedToken",
     "RevocationReport",
     "RingHashConfig",
     "RootCause",
@@ -1096,6 +1100,7 @@ if TYPE_CHECKING:
         ServiceQuery,
     )
     from proconsul.client.models.session import ServiceCheck, Session
+    from proconsul.client.models.snapshot import RestoreReport, RevivedToken
     from proconsul.client.models.txn import (
         CheckTxnOp,
         KVTxnOp,

@@ -166,3 +166,18 @@ class SnapshotResponse(QueryMeta, frozen=True, gc=False):
     """`error` is empty on success. `index` is that of the saved snapshot."""
 
     error: str = ""
+
+
+class RevivedToken(GoStruct, frozen=True, gc=False):
+    """A deleted token that a restore has made valid again."""
+
+    accessor_id: str = ""
+    description: str = ""
+    local: bool = False
+
+
+class RestoreReport(GoStruct, frozen=True):
+    """The deleted tokens that a restore has revived. They are unknown unless `tokens_compared` is true."""
+
+    tokens_compared: bool = False
+    revived_tokens: tuple[RevivedToken, ...] = ()

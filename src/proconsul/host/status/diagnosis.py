@@ -11,6 +11,7 @@ from proconsul.cluster.copies import files as copies
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
@@ -151,7 +152,8 @@ def _snapshot_row(observed: MachineObservations) -> StatusRow:
 
 def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
     findings = (advice.finding(machine.datacenter) for advice in overview.advice)
-    finding = next((each for each in findings if each.cause.component is Component.SNAPSHOTS), None)
+    found = [each for each in findings if each.cause.component is Component.SNAPSHOTS]
+    finding = min(found, key=lambda each: each.cause is UNENCRYPTED, default=None)
     reason = f". {finding.reason}" if finding else ""
     if not ((report := overview.snapshots) and report.last):
         return StatusRow(
@@ -161,5 +163,8 @@ def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
         )
     age = format_duration(report.age_seconds or 0)
     return StatusRow(
-        "Snapshot", f"{age} ago, in {report.location} on {report.last.node}{reason}", finding
+        "Snapshot",
+        f"{age} ago, in {report.location} on {report.last.node}{reason}",
+        finding,
+        is_tolerated=finding is not None and finding.cause is UNENCRYPTED,
     )

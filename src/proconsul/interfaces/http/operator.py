@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
 from typing import Any
 
+import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
+from proconsul.domain.base import prepared
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
 from proconsul.domain.operator.autopilot import ServerHealth
@@ -17,6 +20,7 @@ from proconsul.domain.operator.types import (
     AutopilotSetConfigRequest,
     RaftConfigurationResponse,
     RaftRemovePeerRequest,
+    RestoreReport,
     ServiceUsage,
     SnapshotOp,
     SnapshotRequest,
@@ -30,12 +34,14 @@ from proconsul.interfaces.http.errors import (
     decode_errors,
     refused,
 )
+from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.operator import LeaderTransferResult
 from proconsul.net.http import Request, Response
+from proconsul.net.stream import StreamError
 from proconsul.rpc import methods
-from proconsul.rpc.snapshot_stream import nothing
+from proconsul.rpc.snapshot_stream import IDLE_S, nothing
 from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import format_time
@@ -200,6 +206,7 @@ def _health(server: ServerHealth) -> dict[str, Any]:
     }
 
 
+_REPORT_BYTES_MAX = 64 << 20
 _HEAD = b"Content-Type: application/x-gzip\r\n"
 """The content type that Go derives from the first bytes."""
 
@@ -214,16 +221,23 @@ async def save_snapshot(api: HttpApi, req: ApiRequest) -> Response:
 async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:
     """Replaces the whole state of a datacenter by the snapshot in the body."""
     request = _snapshot_request(api, req, SnapshotOp.RESTORE)
-    _, nothing_more = await api.agent.snapshot(request, _body(req.request))
-    await nothing_more.aclose()
-    return Response(200)
+    _, body = await api.agent.snapshot(request, _body(req.request))
+    has_no_tokens = api.config.server and not api.config.acl.enabled
+    report = RestoreReport(tokens_compared=has_no_tokens)
+    # The restore has succeeded even without a report, which Consul and older leaders do not send.
+    with suppress(StreamError, msgspec.DecodeError):
+        async with aclosing(body.limited(_REPORT_BYTES_MAX, IDLE_S)) as chunks:
+            encoded = b"".join([chunk async for chunk in chunks])
+        report = msgspec.json.decode(encoded, type=prepared(RestoreReport))
+    tokens = Rows(report.revived_tokens, json_view)
+    return api.json(req, {"TokensCompared": report.tokens_compared, "RevivedTokens": tokens})
 
 
 def _snapshot_request(api: HttpApi, req: ApiRequest, op: SnapshotOp) -> SnapshotRequest:
     return SnapshotRequest(
         allow_stale=req.has("stale"),
         op=op,
-        force=(req.has("force") and req.first("force") in ("", "1", "true")) or UNSET,
+        force=(op == SnapshotOp.RESTORE and req.has("force")) or UNSET,
         **api.write_options(req),
     )
 

@@ -7,6 +7,7 @@ in temporary files, not in memory. A restore checks the whole archive before it 
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
 import tempfile
 import time
@@ -15,11 +16,18 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
+import msgspec
+
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.operator.types import (
+    RestoreReport,
+    SnapshotOp,
+    SnapshotRequest,
+    SnapshotResponse,
+)
 from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
@@ -28,8 +36,10 @@ from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.from_branch.rules import refusal
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.rpc.to_branch.snapshots import save_branch
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import WorkerPool, load
 from proconsul.server.acl.branch_view import translation_for
+from proconsul.server.operator.revived_tokens import StoredTokens, find_revived, log_revived
 from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
@@ -121,8 +131,9 @@ class Snapshots:
             raise DomainError(f'unrecognized snapshot op "{request.op}"')
         if request.allow_stale:
             raise DomainError("stale not allowed for restore")
-        await self._restore(body, force=bool(request.force))
-        return SnapshotResponse(), SnapshotBody(_nothing, lambda: None)
+        report = await self._restore(body, force=bool(request.force))
+        # It is JSON in the body, because Consul and older servers pass that on unchanged.
+        return SnapshotResponse(), _body_of(msgspec.json.encode(report))
 
     async def _to_datacenter(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
@@ -206,7 +217,7 @@ class Snapshots:
 
     # -- restoring
 
-    async def _restore(self, body: AsyncIterator[bytes], *, force: bool) -> None:
+    async def _restore(self, body: AsyncIterator[bytes], *, force: bool) -> RestoreReport:
         await load(_ARCHIVES)
         from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
@@ -234,7 +245,7 @@ class Snapshots:
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             restore = partial(self._replace, meta, state, for_state.pop_all())
-        await self._context.shield.run(restore, "restore")
+        return await self._context.shield.run(restore, "restore")
 
     async def _check(self, state: BinaryIO, *, force: bool) -> None:
         """Refuses a snapshot that a server in Raft could not share, or that needs `force`."""
@@ -269,9 +280,11 @@ class Snapshots:
                 "`proconsul snapshot restore -force` or PUT /v1/snapshot?force to an agent of proconsul"
             )
 
-    async def _replace(self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack) -> None:
+    async def _replace(self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack) -> RestoreReport:
         """Replaces the state, closes `files`, and begins the leader routines again. Raises `DomainError`."""
         failure: DomainError | None = None
+        context = self._context
+        before = StoredTokens.live(context.store)
         try:
             with files, self._leadership.not_ready():
                 try:
@@ -282,11 +295,18 @@ class Snapshots:
             log.error("failed to restore snapshot: id=%s: %s", meta.id, error)
             raise errors.RestoreError(str(error)) from error
         self.restores += 1
+        after = StoredTokens.live(context.store).copy()
         if failure is None:
             log.info("restored snapshot: id=%s index=%d", meta.id, meta.index)
         unmade = await self._reassert(barrier=failure is None)
+        ledger = context.membership.ledger
+        report = await run_steps(
+            find_revived(before, after, ledger, index=meta.index, now_ns=context.unix_ns())
+        )
+        log_revived(report)
         if problem := failure or unmade:
             raise problem
+        return report
 
     async def _reassert(self, *, barrier: bool) -> DomainError | None:
         failure: DomainError | None = None
@@ -356,8 +376,13 @@ def _meta(snapshot: Snapshot) -> ArchiveMeta:
     )
 
 
-async def _nothing() -> bytes:  # noqa: ASYNC124 - a response is read by waiting
-    return b""
+def _body_of(data: bytes) -> SnapshotBody:
+    source = io.BytesIO(data)
+
+    async def read() -> bytes:  # noqa: ASYNC124 - a response is read by waiting
+        return source.read(READ_BYTES)
+
+    return SnapshotBody(read, lambda: None)
 
 
 def _now() -> float:

@@ -91,6 +91,7 @@ def test_a_snapshot_gets_its_name_once_it_is_whole(
     assert main(["snapshot", "inspect", str(path)]) == 0
     shown = "ID           2-9-16\nSize         5\nIndex        9\nTerm         2\nVersion      1\n"
     assert capsys.readouterr().out.startswith(shown + "\nType ")
+    agent.responses["PUT /v1/snapshot"] = (200, b"")
     assert main(["snapshot", "restore", str(path)]) == 0
     assert agent.requests[-1][:3] == ("PUT", "/v1/snapshot", archive)
     assert main(["snapshot", "save", str(tmp_path / "no" / "where")]) == 1

@@ -9,6 +9,7 @@ import shutil
 from pathlib import Path
 from unittest.mock import AsyncMock
 
+import pyrage
 import pytest
 
 from proconsul.cli.main import main
@@ -27,7 +28,8 @@ from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.fsm import Fsm
 from proconsul.state.snapshot import dump
 from proconsul.wire.raft import Configuration
-from tests.support.enrolment_support import GOSSIP_KEY, Cluster, started_primary
+from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
+from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, started_primary
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 INDEX = 1000
@@ -116,3 +118,31 @@ async def test_a_snapshot_replaces_leftovers_but_never_the_state_of_a_server(
     assert await asyncio.to_thread(main, [*command, "-force", f"-from-snapshot={other}"]) == 1
     assert "This server has state" in capsys.readouterr().err
     assert (data / "raft/kept").exists()
+
+
+async def test_an_encrypted_snapshot_needs_its_key_which_is_not_stored(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cluster.invite()
+    snapshot = tmp_path / "last.snap.age"
+    machine = tmp_path / "new"
+    save(cluster, snapshot, {})
+    intact = pyrage.encrypt(snapshot.read_bytes(), [pyrage.x25519.Recipient.from_str(PUBLIC_KEY)])
+    atomic_file.write(machine / "config/local.hcl", f'client_addr = "{ADDRESS}"')
+
+    async def rebuild(content: bytes, key: str) -> int:
+        snapshot.write_bytes(content)
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(key.encode())))
+        flags = [f"-dir={machine}", f"-from-snapshot={snapshot}", f"-address={ADDRESS}"]
+        return await asyncio.to_thread(
+            main, ["setup", "-node=new", "-force", "-decrypt-with=-", *flags]
+        )
+
+    monkeypatch.setattr(Search, "ask", AsyncMock(return_value=[]))
+    assert await rebuild(intact, str(pyrage.x25519.Identity.generate())) == 1
+    assert await rebuild(intact[:-1], PRIVATE_KEY) == 1
+    assert {path.name for path in machine.rglob("*")} == {"config", "local.hcl"}
+    assert await rebuild(intact, PRIVATE_KEY) == 0
+    written = b"".join(path.read_bytes() for path in machine.rglob("*") if path.is_file())
+    assert ROOT.encode() in written
+    assert PRIVATE_KEY.encode() not in written

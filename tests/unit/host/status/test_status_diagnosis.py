@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
+from proconsul.diagnostics.overview.findings import Advice
+from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
     calls,
@@ -19,8 +21,10 @@ from proconsul.domain.diagnosis.causes import (
     maintenance,
     peering,
     routes,
+    snapshots,
 )
 from proconsul.domain.diagnosis.findings import Cause
+from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import advise, remedy_on
@@ -241,3 +245,17 @@ def test_an_upstream_in_an_unknown_datacenter_may_be_a_typo() -> None:
     changes = upstream(Unobserved("the request to dc1 fails: No path to datacenter"))
     (advice,) = advise(APP, diagnose(replace(HEALTHY, **changes))).values()
     assert "that dc1 is the name of a datacenter" in advice
+
+
+def test_plain_snapshots_are_a_warning_that_hides_no_failure() -> None:
+    report = SnapshotsReport("s3://b", 3600, 30, SavedSnapshot("s3://b/file", "s1", "", 1, 1))
+
+    def shown(*found: Cause) -> list[tuple[Cause, bool]]:
+        advice = [Advice.of(cause.found()) for cause in found]
+        rows = diagnose(
+            replace(HEALTHY, snapshots=Overview("dc2", advice=advice, snapshots=report))
+        )
+        return [(row.finding.cause, row.is_problem) for row in rows if row.finding]
+
+    assert shown(snapshots.UNENCRYPTED) == [(snapshots.UNENCRYPTED, False)]
+    assert shown(snapshots.UNENCRYPTED, snapshots.FAIL) == [(snapshots.FAIL, True)]

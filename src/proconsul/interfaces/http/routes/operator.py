@@ -7,6 +7,7 @@ from proconsul.domain.operator.types import (
     AutopilotConfig,
     KeyringResponse,
     RaftConfigurationResponse,
+    RestoreReport,
 )
 from proconsul.interfaces.http import health, operator, ops
 from proconsul.interfaces.http.operation import (
@@ -194,7 +195,11 @@ OPERATIONS = (
         route="PUT /v1/snapshot",
         handler=operator.restore_snapshot,
         cost=Cost.ROWS,
-        description="Replaces the whole state of a datacenter by the snapshot in the body.",
+        description=(
+            "Replaces the whole state of a datacenter by the snapshot in the body. `RevivedTokens` "
+            "lists the deleted tokens that work again. `TokensCompared` is false if the servers cannot "
+            "tell. An encrypted snapshot is refused: decrypt it first."
+        ),
         needs=["acl:write"],
         supports=Supports.DC,
         traits=Trait.IGNORES_NAMESPACE | Trait.OWN_BODY_LIMIT,
@@ -206,7 +211,7 @@ OPERATIONS = (
             )
         ],
         body=Media("application/octet-stream", is_stream=True),
-        returns=None,
+        returns=RestoreReport,
         example_body="@backup.snap",
     ),
     ApiOperation(
