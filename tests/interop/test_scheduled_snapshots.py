@@ -65,7 +65,7 @@ def test_a_lost_datacenter_is_restored_from_s3(
         status, _, warning = cli(new, OURS, "snapshot", "status")
         assert (status, "unencrypted while new leads" in warning) == (0, True), warning
         reload(new, snapshot={"retain": 1, "encrypt_to": [PUBLIC_KEY]})
-        until(lambda: report(new)["Last"]["EncryptedTo"], step=0.2)
+        until(lambda: report(new)["LastProtection"]["EncryptedTo"], step=0.2)
         encrypted = report(new)["Last"]["Location"]
         stored = s3.client.get_object(Bucket=BUCKET, Key=encrypted.split("/", 3)[3])["Body"].read()
         assert stored.startswith(b"age-encryption.org/v1")

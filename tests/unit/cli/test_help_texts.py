@@ -14,6 +14,7 @@ import pytest
 from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, load_command, main
 from proconsul.config.goflags import parse
+from tests.support.age_keys import PUBLIC_KEY
 
 Output = pytest.CaptureFixture[str]
 _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -32,6 +33,7 @@ _NOT_ALONE = (
     "snapshot decode",
     "snapshot inspect",
     "snapshot list",
+    "snapshot restore -decrypt-with",
     "migrate check -snapshot",
     "troubleshoot ports",
     "validate",
@@ -45,6 +47,7 @@ _NOT_ALONE = (
 """Commands that go on running, wait for the agent, need larger files or change the machine. Other tests run
 them."""
 FILES = {
+    "operators.pub": PUBLIC_KEY,
     **dict.fromkeys(("rules.hcl", "operators.hcl", "west.hcl"), 'operator = "read"'),
     "old-rules.hcl": 'key "" { policy = "write" }',
     "default.token": "0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f",

@@ -916,8 +916,6 @@ class SavedSnapshot(Model):
     time: str = json_field("Time")
     index: int = json_field("Index")
     size_bytes: int = json_field("SizeBytes")
-    encrypted_to: list[str] = json_field("EncryptedTo")
-    is_on_network_mount: bool = json_field("IsOnNetworkMount")
 
 
 class ServerProbe(Model):
@@ -999,6 +997,14 @@ class ServiceRow(Model):
     drained: dict[str, int] = json_field("Drained")
 
 
+class SnapshotProtection(Model):
+    """An object of `federation.servers`."""
+
+    location: str = json_field("Location")
+    encrypted_to: list[str] = json_field("EncryptedTo")
+    is_on_network_mount: bool = json_field("IsOnNetworkMount")
+
+
 class SnapshotsReport(Model):
     """An object of `federation.servers`."""
 
@@ -1011,6 +1017,7 @@ class SnapshotsReport(Model):
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     encrypt_to: list[str] = json_field("EncryptTo")
+    last_protection: models.SnapshotProtection = json_field("LastProtection")
 
 
 class StateSummary(Model):

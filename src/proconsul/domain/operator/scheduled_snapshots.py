@@ -66,6 +66,12 @@ class SavedSnapshot(ReportRecord, frozen=True):
     time: str
     index: int
     size_bytes: int
+
+
+class SnapshotProtection(ReportRecord, frozen=True):
+    """How the snapshot at `location` is stored."""
+
+    location: str = ""
     encrypted_to: tuple[str, ...] = ()
     """The public keys. It is empty for a plain snapshot."""
     is_on_network_mount: bool = False
@@ -85,11 +91,13 @@ class SnapshotsReport(ReportRecord, frozen=True):
     remedy: str = ""
     encrypt_to: tuple[str, ...] = ()
     """The public keys in this server's settings."""
+    last_protection: SnapshotProtection = SnapshotProtection()
+    """It is empty if `last` is neither encrypted nor on a network mount."""
 
     @property
     def leaves_machine(self) -> bool:
         """True for S3, and for a directory that was a network mount at the last snapshot."""
-        last = self.last
-        if last and last.location.rpartition("/")[0] == self.location and last.is_on_network_mount:
+        last = self.last_protection
+        if last.location.rpartition("/")[0] == self.location and last.is_on_network_mount:
             return True
         return self.location.startswith(S3_SCHEME)

@@ -11,7 +11,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError
-from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
+from proconsul.domain.operator.scheduled_snapshots import (
+    SavedSnapshot,
+    SnapshotProtection,
+    SnapshotsReport,
+)
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.backoff import Backoff
@@ -49,10 +53,15 @@ class ScheduleState(Struct, frozen=True):
     reason: str = ""
     remedy: str = ""
 
-    def due_in_s(self, schedule: SnapshotSchedule, now_s: float) -> float:
-        """Returns the time from `now_s` (Unix time) until the next snapshot, which is 0 if it is due."""
+    def due_in_s(
+        self, schedule: SnapshotSchedule, now_s: float, encrypted_to: tuple[str, ...] = ()
+    ) -> float:
+        """Returns the time from `now_s` (Unix time) until the next snapshot, which is 0 if it is due.
+
+        `encrypted_to` has the public keys of `last`.
+        """
         has_moved = not self.last or self.last.location.rpartition("/")[0] != schedule.location
-        has_new_keys = self.last and self.last.encrypted_to != schedule.encrypt_to
+        has_new_keys = encrypted_to != schedule.encrypt_to
         if has_moved or has_new_keys or self.is_restored or self.taken_s > now_s + CLOCK_SKEW_S:
             return 0.0
         return max(self.taken_s + schedule.interval_s - now_s, 0.0)
@@ -60,6 +69,8 @@ class ScheduleState(Struct, frozen=True):
 
 SCHEDULE_STATE = Record("scheduled-snapshots", ScheduleState, is_portable=True)
 """It is portable, because backups matter most during a migration from Consul."""
+PROTECTION = Record("snapshot-protection", SnapshotProtection, is_portable=True)
+"""It is a record of its own, because a new field of the other one could not be written beside Consul."""
 
 
 class ScheduledSnapshots:
@@ -74,6 +85,7 @@ class ScheduledSnapshots:
 
         # The leader's copy, valid in this Raft term. It outlasts restores and failed writes.
         self._state = ScheduleState()
+        self._protection = SnapshotProtection()
         self._term = ""
 
         self._restores = 0
@@ -119,6 +131,7 @@ class ScheduledSnapshots:
             reason=state.reason,
             remedy=state.remedy,
             encrypt_to=schedule.encrypt_to,
+            last_protection=self._current_protection(),
         )
 
     def _now_s(self) -> float:
@@ -140,9 +153,23 @@ class ScheduledSnapshots:
                 return state
         return ScheduleState()
 
+    def _current_protection(self) -> SnapshotProtection:
+        if self._term == self._raft.stats()["term"]:
+            return self._protection
+        return self._stored_protection(self._stored().last)
+
+    def _stored_protection(self, last: SavedSnapshot | None) -> SnapshotProtection:
+        """Ignores a row about another snapshot, which a restore or a later plain snapshot leaves."""
+        with suppress(DomainError):
+            protection = self._context.store.metadata.get(PROTECTION).value
+            if protection and last and protection.location == last.location:
+                return protection
+        return SnapshotProtection()
+
     async def _lead(self) -> None:
         """Runs the schedule. A restore starts all leader routines again, in the same term."""
         self._state = self._current()
+        self._protection = self._current_protection()
         self._term = self._raft.stats()["term"]
         if self._restores != self._snapshots.restores:
             self._restores = self._snapshots.restores
@@ -155,7 +182,8 @@ class ScheduledSnapshots:
                 continue
             await self._replicate()
             schedule = self._schedule
-            wait_s = max(self._state.due_in_s(schedule, self._now_s()), self._retry_at - clock())
+            due_in_s = self._state.due_in_s(schedule, self._now_s(), self._protection.encrypted_to)
+            wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
             elif not await self._attempt(schedule) and schedule is self._schedule:
@@ -171,6 +199,8 @@ class ScheduledSnapshots:
             return
         self.measure()
         try:
+            if self._protection != self._stored_protection(self._state.last):
+                await self._context.put_record(PROTECTION, self._protection)
             await self._context.put_record(SCHEDULE_STATE, self._state)
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to replicate the state of scheduled snapshots: %s", error)
@@ -189,9 +219,12 @@ class ScheduledSnapshots:
                 time=rfc3339(taken_s) or "",
                 index=index,
                 size_bytes=result.size,
-                encrypted_to=schedule.encrypt_to,
-                is_on_network_mount=result.is_on_network_mount,
             )
+            self._protection = SnapshotProtection()
+            if schedule.encrypt_to or result.is_on_network_mount:
+                self._protection = SnapshotProtection(
+                    location, schedule.encrypt_to, result.is_on_network_mount
+                )
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
             log.info("saved and verified a scheduled snapshot: %s", location)
         if result.damaged:

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
-from proconsul.diagnostics.overview.findings import Advice
-from proconsul.diagnostics.overview.server_rows import Overview
+from proconsul.diagnostics.overview.server_rows import Advice, Overview
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
     calls,

@@ -141,7 +141,7 @@ async def test_snapshots_stream(agent: _Agent, api: HttpApi) -> None:
     assert b"X-Consul-Index: 42\r\n" in response.head
     assert (await send_request(api, "PUT", "/v1/snapshot", b"small")).status == 200
     assert (await send_request(api, "PUT", "/v1/snapshot", spool=_large())).status == 200
-    assert agent.closed == 3
+    assert agent.closed == 5  # the report of a restore is read to its end, and then closed
     assert agent.snapshots == [
         (SnapshotRequest("dc2", "t", True, SnapshotOp.SAVE), b""),
         (SnapshotRequest("dc1", "", False, SnapshotOp.RESTORE), b"small"),

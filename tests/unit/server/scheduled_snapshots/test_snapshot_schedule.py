@@ -11,7 +11,11 @@ from proconsul.config.load import Loaded, load_config
 from proconsul.diagnostics.overview.advice import advise
 from proconsul.diagnostics.overview.findings import State
 from proconsul.diagnostics.overview.server_rows import Overview, ServerRow
-from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
+from proconsul.domain.operator.scheduled_snapshots import (
+    SavedSnapshot,
+    SnapshotProtection,
+    SnapshotsReport,
+)
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
 from proconsul.settings.snapshots import SnapshotSchedule
 from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
@@ -98,8 +102,8 @@ def test_a_leader_without_a_schedule_is_named() -> None:
 @pytest.mark.parametrize(("used", "due_in_s"), [((), 0), (("old",), 0), ((PUBLIC_KEY,), 3600)])
 def test_one_is_due_when_the_keys_change(used: tuple[str, ...], due_in_s: int) -> None:
     schedule = load(f'snapshot {{ encrypt_to=["{PUBLIC_KEY}"] }}').config.snapshot_agent
-    last = SavedSnapshot("/d/snapshots/file", "s1", "", 1, 1, encrypted_to=used)
-    assert ScheduleState(taken_s=1e9, last=last).due_in_s(schedule, 1e9) == due_in_s
+    last = SavedSnapshot("/d/snapshots/file", "s1", "", 1, 1)
+    assert ScheduleState(taken_s=1e9, last=last).due_in_s(schedule, 1e9, used) == due_in_s
 
 
 @pytest.mark.parametrize(
@@ -116,11 +120,11 @@ def test_one_is_due_when_the_keys_change(used: tuple[str, ...], due_in_s: int) -
 def test_servers_whose_plain_snapshots_leave_the_machine_are_named(
     location: str, with_key: list[str], named: str
 ) -> None:
-    last = SavedSnapshot("/nfs/file", "s1", "", 1, 1, is_on_network_mount=True)
+    last = SnapshotProtection("/nfs/file", is_on_network_mount=True)
     rows = []
     for node in ("s1", "s2"):
         keys = (PUBLIC_KEY,) if node in with_key else ()
-        report = SnapshotsReport(location, 3600, 30, last, encrypt_to=keys)
+        report = SnapshotsReport(location, 3600, 30, last_protection=last, encrypt_to=keys)
         rows.append(ServerRow(node, "", "", True, True, State.WORKS, "1", snapshots=report))
     overview = Overview("dc1", leader="s1", voters=3, servers=rows, snapshots=rows[0].snapshots)
     found = [(item.cause, item.reason.partition(" while ")[2]) for item in advise(overview)]
