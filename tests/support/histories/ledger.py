@@ -49,6 +49,7 @@ class Expulsion:
     callers: list[Service]
     witnesses: set[Machine] = field(default_factory=set)
     """The servers that must know of it. Without any, the operator has to repeat the command."""
+    was_committed: bool = False
     has_spread: bool = False
     """True once all servers and sidecars have had the chance to learn of it."""
 

@@ -80,8 +80,9 @@ class Operator:
             if "before it joined, add -force" in result.output:
                 result = server.try_run(f"federation remove -force {expulsion.datacenter}")
             # An earlier disk may have pruned the machine already. The thieves check that it stays out.
-            is_pruned = expulsion.has_spread and "is listed: see" in result.output
+            is_pruned = expulsion.was_committed and "is listed: see" in result.output
             assert is_pruned or result.status in (0, UNCONFIRMED), result.output
+        expulsion.was_committed = True
         expulsion.witnesses = {self._federation.leader(server.datacenter)}
 
     def finish_expulsions(self, datacenter: str = "") -> None:
