@@ -36,8 +36,6 @@ KNOWN = (
     r"autopilot/state .*\.meta: only theirs|resolvedbyagent",
     # Consul also draws the neighbors that follow from discovery chains.
     r"service-topology.*\.(up|down)streams: ",
-    # Until a server of Consul has appeared, single intentions are not config entries (ADR 14).
-    r"config/service-intentions \.body: ",
     # Consul loses the node's fields when it merges, and changes the stored entry when it resolves it.
     r"merge-central-config .*\.(nodemeta|address|datacenter): only ours",
     r"upstreamconfig\.defaults\.meshgateway: only theirs",

@@ -169,3 +169,16 @@ def test_a_follower_of_consul_refuses_entries_with_the_reason(agents: Agents) ->
     ):  # Consul 1.8 cannot write by name, so the agent looks up the ID
         ours.put(f"{IXN}/exact?source=web&destination=db", {"Action": action})
         assert [row["Action"] for row in theirs.get(IXN)] == [action]
+
+
+def test_rows_are_read_and_deleted_as_an_entry_beside_consul(agents: Agents) -> None:
+    ours = ready(agents.server(OURS, "leader", **MESH))
+    theirs = agents.server(THEIRS, "follower", bootstrap=False, retry_join=[ours.address], **MESH)
+    until(lambda: peers(ours) == {"leader", "follower"})
+    for source in ("web", "admin", "other"):
+        ours.put(f"{IXN}/exact?source={source}&destination=db", {"Action": "deny"})
+    ours.request("DELETE", f"{IXN}/exact?source=web&destination=db")
+    assert [source["Name"] for source in ours.get(f"{ENTRIES}/db")["Sources"]] == ["admin", "other"]
+    until(lambda: {row["SourceName"] for row in theirs.get(f"{IXN}?stale")} == {"admin", "other"})
+    assert ours.request("DELETE", f"{ENTRIES}/db")[0] == 200
+    until(lambda: theirs.get(f"{IXN}?stale") == [])

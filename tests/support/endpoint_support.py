@@ -106,6 +106,8 @@ class ServerInMemory:
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
+        self.exclusively = WritesInFlight(mock.AsyncMock()).exclusively
+        self.replicas: Any = SimpleNamespace(refusal_among_ours=lambda *_: None)
         address = ("127.0.0.1", 8300)
         identity = Identity("s1", "i", "dc1", "dc1")
         common = runtime_config(

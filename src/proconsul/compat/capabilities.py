@@ -96,6 +96,8 @@ class Capability(Flag):
     """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
+    WHOLE_INTENTIONS = 1 << 37
+    """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
     WITHDRAWALS = 1 << 39
     """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
 

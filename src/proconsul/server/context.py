@@ -10,7 +10,7 @@ import asyncio
 import random
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -225,6 +225,15 @@ class ServerContext:
         if not self._readiness.is_whole:
             self._in_flight.doubt()  # a former leader's writes may not be applied here yet
         await self._in_flight.settled(rows_of(type_, request, self.store, authorizing=True))
+
+    def exclusively(self, key: Hashable) -> AbstractAsyncContextManager[None]:
+        """Surrounds reads and writes between which no other holder of `key` may write.
+
+        Inside, the writes of earlier holders and of former leaders are applied. Raises Raft's errors.
+        """
+        if not self._readiness.is_whole:
+            self._in_flight.doubt()
+        return self._in_flight.exclusively(key)
 
     async def update_record(
         self, record: Record[T], change: Callable[[T | None], T | None], record_id: str = ""

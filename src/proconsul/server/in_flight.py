@@ -10,8 +10,10 @@ change. This needs no field in the commands, which stay as Consul's servers know
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
@@ -21,6 +23,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.kv.txn import TxnRequest, writes
 from proconsul.domain.log.messages import MessageType
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.wakeup import Signal
 from proconsul.state.keys import uuid_key
 from proconsul.state.store import Store
@@ -53,6 +56,20 @@ class WritesInFlight:
         """The number of the last write of unknown outcome that may change any row."""
         self._of_row: dict[Hashable, int] = {}
         """The number of the last write of unknown outcome, for each row."""
+        self._locks: WeakValueDictionary[Hashable, FairSemaphore] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def exclusively(self, row: Hashable) -> AsyncIterator[None]:
+        """Surrounds a change of several commands. It begins once the outcome of earlier ones is known."""
+        rows = frozenset((row,))
+        lock = self._locks.setdefault(row, FairSemaphore(1))
+        async with lock.slot():
+            await self.settled(rows)
+            try:
+                yield
+            except BaseException:
+                self.doubt(rows)
+                raise
 
     def doubt(self, rows: frozenset[Hashable] | None = None) -> None:
         """Notes that the log may have a write to these rows, or to any row, whose outcome is unknown."""
@@ -134,8 +151,6 @@ def rows_of(
         return frozenset((("metadata", request.provider_state.id),))  # it may be a portable record
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
         return frozenset((("query", uuid_key(request.query.id)),))
-    if type_ is MessageType.INTENTION and request.intention is not None:
-        return frozenset((("intention", uuid_key(request.intention.id)),))
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, go_lower(request.entry.name)),))
     if type_ is MessageType.PEERING_WRITE:

@@ -24,6 +24,7 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
 from proconsul.domain.mesh.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.mesh.config_entries.resolve import Find
+from proconsul.domain.mesh.intentions.entries import whole_entry
 from proconsul.domain.mesh.intentions.mutation import written_over
 from proconsul.domain.mesh.virtual_ips import ENABLED_FOR_GATEWAYS
 from proconsul.state import (
@@ -38,6 +39,7 @@ from proconsul.state import (
 from proconsul.state.catalog.services import retag_gateway
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
+from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import (
     CONFIG_ENTRIES,
     INTENTION_ENTRIES,
@@ -49,6 +51,7 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.unsupported import KINDS as UNSUPPORTED_KINDS
 
 T = TypeVar("T")
@@ -210,7 +213,7 @@ def dump(
 
 
 class ConfigEntryQueries:
-    """Reads of config entries."""
+    """Reads of config entries. A `service-intentions` entry includes the rows of its destination."""
 
     __slots__ = ("_tables", "_watches")
 
@@ -225,10 +228,25 @@ class ConfigEntryQueries:
             return self._result(
                 kind, [opaque(kind, struct, []) for _, own, struct in stored if own == kind]
             )
+        if kind == c.SERVICE_INTENTIONS:
+            return run_to_completion(self.of_intentions())
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)
         return self._result(kind, [rows[key] for key in keys])
+
+    def of_intentions(self) -> Steps[QueryResult[list[c.ConfigEntry]]]:
+        """Returns an entry for each destination that had intentions at the first step, sorted by name."""
+        t = self._tables()
+        stored = {go_lower(entry.name): entry for entry in t.intention_entries()}
+        rows = {name: t.rows_to(name) for name in t.intention_rows}
+        entries: list[c.ConfigEntry] = []
+        result = self._result(c.SERVICE_INTENTIONS, entries)
+        for name in sorted({*stored, *rows}):
+            if entry := whole_entry(stored.get(name), rows.get(name, ())):
+                entries.append(entry)
+            yield
+        return result
 
     def replicated(self, *, with_local: bool = False) -> IndexedGenericConfigEntries:
         """Returns the entries of all kinds but intentions, with the kinds and fields that we only store."""
@@ -250,7 +268,11 @@ class ConfigEntryQueries:
 
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
-        return self._tables().config_entries.get(entry_key(kind, name))
+        t = self._tables()
+        entry = t.config_entries.get(entry_key(kind, name))
+        if kind != c.SERVICE_INTENTIONS:
+            return entry
+        return whole_entry(cast("c.ServiceIntentionsConfigEntry | None", entry), t.rows_to(name))
 
     def read(self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
         """Returns `compute(find)`, with a watch for only the names that it has looked up.
@@ -289,5 +311,7 @@ class ConfigEntryQueries:
 
     def _result(self, kind: str, value: T) -> QueryResult[T]:
         t = self._tables()
-        index = max(t.max_index(CONFIG_ENTRIES if t.intentions_migrated else _index_of(kind)), 1)
-        return QueryResult(index, value, Watch(self._watches, (_index_of(kind),)))
+        is_intentions = kind == c.SERVICE_INTENTIONS
+        keys = (INTENTION_ENTRIES, INTENTIONS.index) if is_intentions else (CONFIG_ENTRIES,)
+        index = t.max_index(CONFIG_ENTRIES) if t.intentions_migrated else t.max_index(*keys)
+        return QueryResult(max(index, 1), value, Watch(self._watches, keys))

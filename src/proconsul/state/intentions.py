@@ -208,7 +208,7 @@ class IntentionQueries:
         return self._result(Stored(rows, t.intention_entries()))
 
     def entry(self, destination: str) -> ServiceIntentionsConfigEntry | None:
-        """Returns the entry of a destination. The case of letters does not matter."""
+        """Returns the stored entry for any spelling of a destination, without its rows."""
         entry = self._tables().config_entries.get(entry_key(SERVICE_INTENTIONS, destination))
         return cast("ServiceIntentionsConfigEntry | None", entry)
 

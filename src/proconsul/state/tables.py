@@ -181,6 +181,11 @@ class Tables:
         row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(FORMAT_KEY)
         return row is not None and row.value == FORMAT_ENTRIES
 
+    def rows_to(self, destination: str) -> list[Intention]:
+        """Returns the rows of intentions for all spellings of a destination, including hidden ones."""
+        rows = self.intention_rows.get(go_lower(destination))
+        return list(rows.values()) if rows and not self.intentions_migrated else []
+
     def intention_entries(self) -> list[ServiceIntentionsConfigEntry]:
         """Returns all `service-intentions` entries."""
         entries = self.config_entries.values()

@@ -99,6 +99,7 @@ def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol
     assert everything - operator.entries() == {"http-route/b.shop.test"}
     operator.run("unpublish web")
     assert everything - operator.entries() == {
+        "service-intentions/web",
         "http-route/a.shop.test",
         "http-route/b.shop.test",
         "edge>web",

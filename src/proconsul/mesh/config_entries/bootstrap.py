@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
 from proconsul.mesh.config_entries.admission import check_permissive
+from proconsul.mesh.config_entries.destinations import has_rows
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
@@ -35,6 +36,13 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
         entries, key=lambda entry: (entry.kind != MESH, entry.kind == SERVICE_INTENTIONS)
     ):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
+            if has_rows(context, entry) and not context.store.intentions.entry(entry.name):
+                log.warning(
+                    "config_entries.bootstrap: %s/%s is skipped, because the service has intentions: "
+                    "replace them with `config write`",
+                    entry.kind,
+                    entry.name,
+                )
             continue
         if entry.KIND in LATER_KINDS and not _can_have(context, entry):
             continue

@@ -36,6 +36,12 @@ from proconsul.mesh.config_entries.admission import (
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.denials import write_denied
+from proconsul.mesh.config_entries.destinations import (
+    exclusively,
+    has_rows,
+    replace_policy,
+    require_replacement,
+)
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.extensions import (
     authorize_extensions,
@@ -96,7 +102,7 @@ class ConfigEntries:
                 return True
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
-            if entry.kind in (c.SERVICE_INTENTIONS, ACME_CERTIFICATE):
+            if entry.kind == ACME_CERTIFICATE:
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
                 request = self._replacing(request)
             elif may_lose_extensions(entry, call.authorizer):
@@ -104,8 +110,21 @@ class ConfigEntries:
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
             check_permissive(context.store, entry)
             require_one_account(context.store, entry)
-            result = await commit_entry(context, self.refuse_unreadable(request))
-        return result if isinstance(result, bool) else False
+            return await self._commit(self.refuse_unreadable(request))
+
+    async def _commit(self, request: ce.ConfigEntryRequest) -> bool:
+        """Returns True if an entry was written. The state compares only the versions of stored entries."""
+        context = self._context
+        entry = request.entry
+        if not has_rows(context, entry):
+            return await commit_entry(context, request) is True
+        if request.op == c.UPSERT_CAS:
+            whole = context.store.config_entries.find(entry.kind, entry.name)
+            if entry.modify_index != (whole.modify_index if whole else 0):
+                return False
+            request = replace(request, op=c.UPSERT)
+        await replace_policy(context, require_replacement(context, request))
+        return request.op == c.UPSERT
 
     def _replacing(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         stored = self._context.store.config_entries.find(request.entry.kind, request.entry.name)
@@ -116,7 +135,11 @@ class ConfigEntries:
         entry = request.entry
         t = self._context.store.tables
         stored = t.config_entries.get(key := entry_key(entry.kind, entry.name))
-        if stored is None or (MessageType.CONFIG_ENTRY, key) in t.unknown:
+        if (
+            stored is None
+            or (MessageType.CONFIG_ENTRY, key) in t.unknown
+            or has_rows(self._context, entry)
+        ):
             return False
         if request.op == c.UPSERT_CAS and entry.modify_index != stored.modify_index:
             return False
@@ -124,6 +147,8 @@ class ConfigEntries:
 
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
+        if entry.kind == c.SERVICE_INTENTIONS:
+            return exclusively(self._context, entry.name)
         return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
 
     def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> None:
@@ -150,7 +175,7 @@ class ConfigEntries:
         is_for_here = request.datacenter in ("", context.datacenter)
         if is_for_here if ce.is_local_write(request) else context.config.identity.is_primary:
             require_kind(context, request.entry.KIND)
-        return request
+        return require_replacement(context, request)
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
         """Raises unless the caller may write the entry, and the stored one that it replaces."""
@@ -187,7 +212,7 @@ class ConfigEntries:
                 stored = context.store.config_entries.get(entry.kind, entry.name).value
                 if stored is None or stored.modify_index != entry.modify_index:
                     return ce.ConfigEntryDeleteResponse(deleted=False)
-            await commit_entry(context, replace(request, op=c.DELETE))
+            await self._commit(replace(request, op=c.DELETE))
         if entry.kind == ACME_CERTIFICATE:
             await delete_issued(context, entry.name)
         return ce.ConfigEntryDeleteResponse()
@@ -221,7 +246,12 @@ def config_entries(context: ServerContext) -> Subsystem:
                 entries.apply,
                 prepare=entries.refuse_unreadable,
             ),
-            Endpoint(methods.CONFIG_ENTRY_DELETE, Cost.WRITE, entries.delete),
+            Endpoint(
+                methods.CONFIG_ENTRY_DELETE,
+                Cost.WRITE,
+                entries.delete,
+                prepare=partial(require_replacement, context),
+            ),
             Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, reads.get),
             Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, reads.list),
             Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, reads.list_all),

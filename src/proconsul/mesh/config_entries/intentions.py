@@ -10,26 +10,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.acl.filtering import require
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.intentions.entries import source_of
-from proconsul.domain.mesh.intentions.types import ALLOW, Intention, completed
 from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.errors import StateError
 from proconsul.state.store import Store
-from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
 _INLINE_BYTES_MAX = 8192
@@ -102,7 +96,6 @@ def check_fit(store: Store, entry: c.ConfigEntry) -> None:
     concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
     match entry:
         case c.ServiceIntentionsConfigEntry():
-            _check_spelling(store, entry)
             concerned = [entry]
         case c.JWTProviderConfigEntry(json_web_key_set=None):
             require_unused(store, entry.name)
@@ -130,70 +123,3 @@ def _protocol(store: Store, service: str, proposed: c.ConfigEntry) -> str:
     defaults = proposed if isinstance(proposed, c.ServiceConfigEntry) else defaults
     proxy = proposed if isinstance(proposed, c.ProxyConfigEntry) else proxy
     return protocol_of(defaults if defaults and defaults.protocol else None, proxy)
-
-
-def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
-    """Without this check, a token for `DB` could hide a denial for `db`."""
-    for source in entry.sources or ():
-        pair = completed(Intention(source_name=source.name, destination_name=entry.name))
-        row = store.intentions.row_between(pair)
-        if row and (row.source_name, row.destination_name) != (source.name, entry.name):
-            raise RequestError(
-                f"an intention from {go_quote(source.name)} to {go_quote(entry.name)} exists in another "
-                "case of letters: use its spelling, or delete it"
-            )
-
-
-def _require_no_bound_rows(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
-    """Without this check, deleting the last source would let other callers in without the entry's JWT."""
-    for row in store.intentions.stored().value.rows:
-        if row.destination_name == entry.name and row.action == ALLOW:
-            raise RequestError(
-                f"the JWT of the service-intentions {go_quote(entry.name)} also applies to "
-                f"{go_quote(row.source_name)}: add that source to the entry, or delete the whole entry"
-            )
-
-
-async def change_source(
-    context: ServerContext, old: Intention, new: Intention | None, authorizer: Authorizer
-) -> None:
-    """Replaces the source with the services of `old`, which need not exist. Raises `ProconsulError`.
-
-    None deletes it. The entry is deleted with its last source.
-    """
-    name = (new or old).destination_name
-    stored = context.store.intentions.entry(name)
-    entry = stored or c.ServiceIntentionsConfigEntry(name=name)
-    require(entry.can_write(authorizer), "intention:write")
-    if entry.name != name:
-        raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
-    sources = [s for s in entry.sources or () if s.name != old.source_name or not s.is_local]
-    if new is not None:
-        source = source_of(replace(new, meta=None) if new.meta == entry.meta else new)
-        sources = [
-            s for s in sources if go_lower(s.name) != go_lower(source.name) or not s.is_local
-        ]
-        sources.append(source)
-        if problem := excess_in_entry(replace(entry, sources=sources)):
-            raise RequestError(problem.reason)
-        # The other sources may be Consul's, and need not pass our stricter rules.
-        await validate_entry(
-            replace(entry, namespace=new.destination_namespace).with_sources([source])
-        )
-    if not sources and entry.jwt and entry.jwt.providers:
-        _require_no_bound_rows(context.store, entry)
-    op = c.UPSERT if sources else c.DELETE
-    request = ConfigEntryRequest(op, context.datacenter, entry.with_sources(sources))
-    if new is not None:
-        check_fit(context.store, request.entry)
-    await context.settled(MessageType.SERVICE_INTENTIONS, request)
-    if new is not None:
-        require_kind(context, c.SERVICE_INTENTIONS)
-    if (
-        not context.raft_servers().has(Capability.LEGACY_INTENTIONS)
-        and not context.store.intentions.is_migrated
-    ):
-        raise RequestError("the intentions are being migrated to config entries: try again")
-    if context.store.intentions.entry(name) is not stored:
-        raise RequestError(f"service-intentions {go_quote(name)} was changed meanwhile: try again")
-    await commit_entry(context, request)

@@ -86,7 +86,11 @@ class ConfigEntryReads:
         hidden = c.LATER_KINDS - {kind}
 
         def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
-            index, entries, watch = self._context.store.config_entries.all(kind)
+            stored = self._context.store.config_entries
+            if kind == c.SERVICE_INTENTIONS:
+                index, entries, watch = yield from stored.of_intentions()
+            else:
+                index, entries, watch = stored.all(kind)
             if kind == c.INLINE_CERTIFICATE and call.authorizer.mesh_read():
                 shown = _shown_certificates(self._context.store, entries, call.authorizer)
             else:

@@ -18,26 +18,26 @@ from proconsul.domain.error_decoder import decode_error
 from proconsul.domain.errors import (
     IntentionNotFoundError,
     IntentionOperationError,
-    MissingPermissionError,
 )
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import (
     has_later_matchers,
     source_id,
     without_datacenters,
 )
-from proconsul.mesh.config_entries.intentions import change_source
+from proconsul.mesh.config_entries.destinations import change_source, delete_row, exclusively
 from proconsul.mesh.config_entries.jwt_providers import providers_for
 from proconsul.mesh.intentions.replication import replicator, write_datacenter
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.server.subsystem import Subsystem
@@ -55,9 +55,6 @@ class Intentions:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._scanner = Scanner(context)
-        self._changing_entry = FairSemaphore(1)
-        """Two changes of one entry must not begin from the same version."""
-        self._changing_by_name = FairSemaphore(1)
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
         intention = ixn.without_later_fields(request.intention or ixn.Intention())
@@ -80,84 +77,87 @@ class Intentions:
         if new.id:
             raise RequestError("ID must not be specified")
         intentions = self._context.store.intentions
-        async with self._changing_by_name.slot():
+        async with exclusively(self._context, new.destination_name):
             old = intentions.source_between(new) or intentions.row_between(new)
-            if old and (old.source_name, old.destination_name) == (
-                new.source_name,
-                new.destination_name,
-            ):
-                op = ixn.UPDATE if request.op == ixn.UPSERT else ixn.DELETE
-                await self._apply_by_id(
-                    replace(request, op=op), replace(new, id=old.id), authorizer
-                )
-            elif request.op == ixn.UPSERT:
-                await self._apply_by_id(replace(request, op=ixn.CREATE), new, authorizer)
+            names = (new.source_name, new.destination_name)
+            if old and (old.source_name, old.destination_name) != names:
+                old = None
+            if request.op == ixn.UPSERT:
+                await self._write(request, old, new)
+            elif old:
+                await self._delete(old)
 
     async def _apply_by_id(
-        self, request: ixn.IntentionRequest, intention: ixn.Intention, authorizer: Authorizer
+        self, request: ixn.IntentionRequest, new: ixn.Intention, authorizer: Authorizer
     ) -> str:
-        intentions = self._context.store.intentions
-        old = None
-        if request.op != ixn.CREATE:
-            old = (await run_steps(intentions.find(intention.id))).value
-        if (
-            intentions.is_migrated
-            or intention.permissions
-            or (old and intentions.source_between(old))
-        ):
-            async with self._changing_entry.slot():
-                return await self._apply_to_entry(request.op, intention, old, authorizer)
-        if request.op != ixn.CREATE and not authorizer.is_unrestricted():
-            await self._context.settled(MessageType.INTENTION, request)
-        match request.op:
-            case ixn.CREATE:
-                intention = self._created(intention, authorizer)
-            case ixn.UPDATE:
-                intention = self._updated(intention, authorizer)
-            case ixn.DELETE:
-                self._existing(intention.id, "delete", authorizer)
-            case other:
-                raise IntentionOperationError(other)
+        if request.op not in (ixn.CREATE, ixn.UPDATE, ixn.DELETE):
+            raise IntentionOperationError(request.op)
         if request.op != ixn.DELETE:
-            _refuse_duplicate(intentions.source_between(intention))
-        await self._context.apply(MessageType.INTENTION, replace(request, intention=intention))
-        return intention.id
+            require(ixn.can_write(new, authorizer), "intention:write")
+        if request.op == ixn.CREATE:
+            if new.id:
+                raise RequestError("ID must be empty when creating a new intention")
+            async with exclusively(self._context, new.destination_name):
+                return await self._write(request, None, ixn.completed(new))
+        verb = "delete" if request.op == ixn.DELETE else "modify"
+        old = await self._existing(new.id, verb, authorizer)
+        async with exclusively(self._context, old.destination_name):
+            old = await self._existing(new.id, verb, authorizer)  # it may have changed meanwhile
+            if request.op == ixn.UPDATE:
+                return await self._write(request, old, ixn.completed(new))
+            await self._delete(old)
+        return new.id
 
-    async def _apply_to_entry(
-        self, op: str, new: ixn.Intention, old: ixn.Intention | None, authorizer: Authorizer
+    async def _existing(
+        self, intention_id: str, verb: str, authorizer: Authorizer
+    ) -> ixn.Intention:
+        """Returns the intention. Raises unless it exists and the caller may write it as it is now."""
+        if problem := id_problem(intention_id, "failed intention lookup"):
+            raise RequestError(f"Intention lookup failed: {problem}")
+        existing = (await run_steps(self._context.store.intentions.find(intention_id))).value
+        if existing is None:
+            raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
+        require(ixn.can_write(existing, authorizer), "intention:write")
+        return existing
+
+    async def _delete(self, old: ixn.Intention) -> None:
+        entry = self._context.store.intentions.entry(old.destination_name)
+        if entry and entry.name == old.destination_name:
+            await change_source(self._context, old, None)
+        else:
+            await delete_row(self._context, old)
+
+    async def _write(
+        self, request: ixn.IntentionRequest, old: ixn.Intention | None, new: ixn.Intention
     ) -> str:
-        """Changes a source of an entry. A row between the same services is deleted, or it would return."""
-        intentions = self._context.store.intentions
-        new = old if op == ixn.DELETE and old else ixn.completed(new)
-        if old is None and op == ixn.DELETE:
-            raise RequestError(f"Cannot delete non-existent intention: '{new.id}'")
-        if not all(ixn.can_write(intention, authorizer) for intention in (new, old or new)):
-            raise MissingPermissionError("intention:write")
-        if op == ixn.CREATE:
-            _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
-        elif op not in (ixn.UPDATE, ixn.DELETE):
-            raise IntentionOperationError(op)
-        elif old is None:
-            raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
-        elif old.sides != new.sides:
+        """Creates an intention or replaces `old`, and returns the ID. A destination keeps one form."""
+        context = self._context
+        intentions = context.store.intentions
+        if not new.permissions:
+            ixn.validate(new)
+        if old:
             _refuse_other_destination(old, new)
-            has_own_id = old.id != source_id(old.source_name, old.destination_name)
-            if not (intentions.is_migrated and has_own_id):
+        if intentions.is_migrated or new.permissions or intentions.entry(new.destination_name):
+            return await self._write_source(old, new)
+        if old:
+            new.check_raw()
+            new = replace(new, id=new.id or old.id).updated(context.unix_ns())
+        else:
+            new = replace(new, id=str(uuid.uuid4())).created(context.unix_ns())
+        request = replace(request, op=ixn.UPDATE if old else ixn.CREATE)
+        await context.apply(MessageType.INTENTION, replace(request, intention=ixn.with_hash(new)))
+        return new.id
+
+    async def _write_source(self, old: ixn.Intention | None, new: ixn.Intention) -> str:
+        intentions = self._context.store.intentions
+        if old is None or old.sides != new.sides:
+            if old and old.id == source_id(old.source_name, old.destination_name):
                 raise RequestError(
                     "the services of an intention in service-intentions cannot be changed: create another one"
                 )
-            _refuse_duplicate(intentions.source_between(new))
-        if op != ixn.DELETE:
-            new = self._with_legacy_id(new, old)
-            await change_source(self._context, old or new, new, authorizer)
-        if row := intentions.row_between(new):
-            deletion = ixn.IntentionRequest(op=ixn.DELETE, intention=row)
-            await self._context.settled(MessageType.INTENTION, deletion)
-            self._existing(row.id, "delete", authorizer)
-            await self._context.apply(MessageType.INTENTION, deletion)
-        source = intentions.source_between(new)
-        if op == ixn.DELETE and source and new.id == source.id:  # and not that of a hidden row
-            await change_source(self._context, new, None, authorizer)
+            _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
+        new = self._with_legacy_id(new, old)
+        await change_source(self._context, old or new, new)
         return new.id or source_id(new.source_name, new.destination_name)
 
     def _with_legacy_id(self, new: ixn.Intention, old: ixn.Intention | None) -> ixn.Intention:
@@ -165,50 +165,18 @@ class Intentions:
 
         Consul's leader accepts writes by ID only while all sources of the entry have one.
         """
-        intentions = self._context.store.intentions
         now_ns = self._context.unix_ns()
-        if new.permissions or not intentions.is_migrated:
+        if new.permissions:
             return replace(new, id="")
-        ixn.validate(new)
-        entry = intentions.entry(new.destination_name)
+        entries = self._context.store.config_entries
+        entry = entries.of_type(ServiceIntentionsConfigEntry, new.destination_name).value
         ids = {source.legacy_id for source in (entry and entry.sources) or ()}
         if old is not None:
             return replace(new.created(now_ns), id=old.id if old.id in ids else "")
-        if new.id:
-            raise RequestError("ID must be empty when creating a new intention")
         # Consul's secondaries stop at a source that was deleted and created again with another ID.
         stable = source_id(f"legacy/{new.source_name}", new.destination_name)
         unused = str(uuid.uuid4()) if stable in ids else stable
         return replace(new.created(now_ns), id="" if "" in ids else unused)
-
-    def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        require(ixn.can_write(intention, authorizer), "intention:write")
-        if intention.id:
-            raise RequestError("ID must be empty when creating a new intention")
-        intention = ixn.completed(
-            replace(intention, id=str(uuid.uuid4())).created(self._context.unix_ns())
-        )
-        ixn.validate(intention)
-        return ixn.with_hash(intention)
-
-    def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        require(ixn.can_write(intention, authorizer), "intention:write")
-        old = self._existing(intention.id, "modify", authorizer)
-        intention.check_raw()
-        intention = ixn.completed(intention.updated(self._context.unix_ns()))
-        ixn.validate(intention)
-        _refuse_other_destination(old, intention)
-        return ixn.with_hash(intention)
-
-    def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> ixn.Intention:
-        """Returns the intention. Raises unless it exists and the caller may write it as it is now."""
-        if problem := id_problem(intention_id, "failed intention lookup"):
-            raise RequestError(f"Intention lookup failed: {problem}")
-        existing = self._context.store.intentions.get(intention_id).value
-        if existing is None:
-            raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
-        require(ixn.can_write(existing, authorizer), "intention:write")
-        return existing
 
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
         exact = None if request.intention_id else request.exact

@@ -12,12 +12,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple, cast
 
-from msgspec import UNSET, Raw
+from msgspec import UNSET
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
-from proconsul.domain.kv.txn import TxnOp, TxnRequest
-from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -31,9 +29,11 @@ from proconsul.domain.mesh.intentions.entries import (
 from proconsul.domain.mesh.intentions.mutation import written_over
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.config_entries.destinations import commit_rows
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.replication import difference
 from proconsul.mesh.intentions.migration import migrate
+from proconsul.mesh.intentions.transition import row_changes, stages
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import batches
@@ -49,7 +49,6 @@ from proconsul.server.replication.replicator import (
 )
 from proconsul.state.errors import StateError
 from proconsul.state.intentions import Stored
-from proconsul.state.txn import TxnOutcome
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched
 
@@ -133,7 +132,7 @@ class IntentionReplica:
         return listed.index, Remote([], entries, True, tuple(unclear.values()))
 
     async def commit(self, rows: Remote, _last_index: int, progress: RoundProgress) -> None:
-        """Writes entries, then rows, and deletes entries last, in the forms that all our servers read."""
+        """Stores the intentions of the primary in the forms that all our servers read."""
         context = self._context
         wanted = Stored(rows.rows, rows.entries)
         if unstorable := [row for row in wanted.rows if not row.id]:
@@ -151,12 +150,13 @@ class IntentionReplica:
             wanted = Stored([], list(as_entries(*wanted)))
         elif wanted.entries and not context.raft_servers().has(Capability.MIXED_INTENTIONS):
             wanted = Stored(as_rows(*wanted), [])
-        local = context.store.intentions.stored().value
-        gone, changed = difference(local.entries, map(self._over_local, wanted.entries))
-        refused = await self._commit_entries(c.UPSERT, changed, progress)
-        await self._commit_rows(local.rows, wanted.rows, progress)
-        problems = [*rows.problems, *await self._commit_refused(refused, progress)]
-        await self._commit_entries(c.DELETE, gone, progress)
+        target = Stored(wanted.rows, list(map(self._over_local, wanted.entries)))
+        for stage in stages(context.store.intentions.stored().value, target):
+            if context.store.intentions.is_migrated == was_migrated:
+                await self._reach(stage, progress)
+        problems = list(rows.problems)
+        if context.store.intentions.is_migrated == was_migrated:
+            problems += await self._reach(wanted, progress)
         progress.begin(len(problems))
         self._wait_ns = RETRY_NS if len(problems) > len(rows.problems) else 0
         if context.store.intentions.is_migrated != was_migrated:
@@ -167,6 +167,16 @@ class IntentionReplica:
                 f"{CANNOT_APPLY} {len(problems)} of the service-intentions, whose conditional sources are "
                 f"denied here: {'; '.join(problems[:NAMES_PER_LINE])}"
             )
+
+    async def _reach(self, wanted: Stored, progress: RoundProgress) -> list[str]:
+        """Writes entries, then rows, and deletes entries last. Returns why entries became denials."""
+        local = self._context.store.intentions.stored().value
+        gone, changed = difference(local.entries, map(self._over_local, wanted.entries))
+        refused = await self._commit_entries(c.UPSERT, changed, progress)
+        problems = await self._commit_refused(refused, progress)
+        await self._commit_rows(local.rows, wanted.rows, progress)
+        await self._commit_entries(c.DELETE, gone, progress)
+        return problems
 
     def _over_local(self, entry: c.ServiceIntentionsConfigEntry) -> c.ServiceIntentionsConfigEntry:
         """A source that was created again loses its ID here. Deleting it first could allow a denied call."""
@@ -216,43 +226,13 @@ class IntentionReplica:
     async def _commit_rows(
         self, local: Sequence[Intention], rows: Sequence[Intention], progress: RoundProgress
     ) -> None:
-        """Deletes intentions first, then writes those whose hashes differ.
-
-        If another intention now has the services of a local one, the local one is deleted first, and written
-        again later. Otherwise, two intentions could not exchange their services.
-        """
-        gone, changed = _changed_rows(local, rows)
-        progress.begin(len(gone) + len(changed))
-        ops = [(ixn.DELETE, intention) for intention in gone]
-        ops += [(ixn.UPDATE, intention) for intention in changed]
-        for batch in batches(ops, lambda op: len(encode(op[1]))):
-            await progress.apply(partial(self._apply, batch), len(batch))
-            progress.log_deleted([_name(row) for op, row in batch if op == ixn.DELETE])
-
-    async def _apply(self, batch: Sequence[tuple[str, Intention]]) -> None:
-        ops = [
-            TxnOp(intention=Raw(encode(ixn.IntentionRequest(op=op, intention=intention))))
-            for op, intention in batch
-        ]
-        response = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
-        if isinstance(response, TxnOutcome) and response.errors:
-            raise ProconsulError("; ".join(error.what for error in response.errors))
+        groups = row_changes(local, rows)
+        progress.begin(sum(map(len, groups)))
+        for batch in batches(groups, lambda group: len(encode(group))):
+            changes = [change for group in batch for change in group]
+            await progress.apply(partial(commit_rows, self._context, changes), len(changes))
+            progress.log_deleted([_name(row) for op, row in changes if op == ixn.DELETE])
 
 
 def _name(row: Intention) -> str:
     return f"{row.source_name} => {row.destination_name} ({row.action or 'permissions'})"
-
-
-def _changed_rows(
-    local: Sequence[Intention], remote: Sequence[Intention]
-) -> tuple[list[Intention], list[Intention]]:
-    """Returns the rows to delete and to write."""
-    theirs = {row.sides: row.id for row in remote}
-    ids = {row.id for row in remote}
-    kept = {
-        row.id: row.hash
-        for row in local
-        if row.id in ids and theirs.get(row.sides, row.id) == row.id
-    }
-    gone = [row for row in local if row.id not in kept]
-    return gone, [row for row in remote if kept.get(row.id) != row.hash]

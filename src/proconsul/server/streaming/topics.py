@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from proconsul.acl.filtering import readable_services, sees_service
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE
+from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE, SERVICE_INTENTIONS
 from proconsul.domain.mesh.edge.readers import GATEWAY_ENTRIES, gateways_for_consul, with_gateways
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -62,6 +62,8 @@ class Subject(NamedTuple):
         if self.name:
             index, entry, watch = store.config_entries.get(self.kind, self.name)
             rows = [] if entry is None else [entry]
+        elif self.kind == SERVICE_INTENTIONS:
+            index, rows, watch = yield from store.config_entries.of_intentions()
         else:
             index, rows, watch = store.config_entries.all(self.kind)
         stored = store.tables.config_entries.values()

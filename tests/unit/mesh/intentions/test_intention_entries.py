@@ -9,6 +9,7 @@ import pytest
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
@@ -19,6 +20,7 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import EndpointTable
+from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
 KIND = "service-intentions"
@@ -41,6 +43,11 @@ class Server(ServerInMemory):
             ConfigEntryRequest("", "dc1", from_map(raw)),
             authorizer,
         )
+
+    def write_beside_rows(self, raw: dict[str, Any]) -> None:
+        """Logs an entry as 0.2.0 did."""
+        request = ConfigEntryRequest("upsert", "dc1", from_map(raw).normalize())
+        run_blocking(self.apply(MessageType.SERVICE_INTENTIONS, request))
 
     def allow(self) -> Any:
         row = ixn.Intention(source_name="web", destination_name="db", action="allow")
@@ -144,25 +151,18 @@ def test_entries_need_the_permissions_to_intentions() -> None:
 def test_a_source_hides_the_row_between_the_same_services() -> None:
     server = Server()
     server.allow()
-    server.write(entry(DENIED))
+    server.write_beside_rows(entry(DENIED))
     assert [row.action for row in server.listed()] == ["deny"]
     with pytest.raises(DomainError, match="duplicate intention found: DENY"):
         server.allow()
     server.write(entry(), "Delete")
-    assert [row.action for row in server.listed()] == ["allow"]
-
-
-def test_an_entry_cannot_hide_a_row_of_another_spelling() -> None:
-    server = Server()
-    server.allow()
-    with pytest.raises(DomainError, match="another case of letters"):
-        server.write(entry(DENIED, Name="DB"))
+    assert not server.listed()
 
 
 def test_deleting_a_source_deletes_the_hidden_row_and_the_empty_entry() -> None:
     server = Server()
     server.allow()
-    server.write(entry(DENIED))
+    server.write_beside_rows(entry(DENIED))
     server.delete(server.listed()[0].id)
     assert not server.listed()
     assert not server.store.config_entries._tables().config_entries
@@ -171,7 +171,7 @@ def test_deleting_a_source_deletes_the_hidden_row_and_the_empty_entry() -> None:
 def test_deleting_a_hidden_row_keeps_the_source() -> None:
     server = Server()
     row_id = server.allow()
-    server.write(entry(DENIED))
+    server.write_beside_rows(entry(DENIED))
     server.delete(row_id)
     assert [row.action for row in server.listed()] == ["deny"]
     assert server.store.intentions.get(row_id).value is None

@@ -47,7 +47,11 @@ def listed(server: Datacenter | Fsm) -> dict[str, ixn.Intention]:
 async def with_both_forms(server: Datacenter) -> None:
     await server.deny("old", "db")
     await server.write("service-defaults", "db", Protocol="http")
-    await server.write(KIND, "db", Sources=[WEB])
+    if server.store.intentions.is_migrated:
+        await server.write(KIND, "db", Sources=[WEB])
+    else:  # as 0.2.0 did
+        entry = from_map({"Kind": KIND, "Name": "db", "Sources": [WEB]}).normalize()
+        await server.apply(MessageType.SERVICE_INTENTIONS, ConfigEntryRequest("upsert", "", entry))
 
 
 @pytest.mark.parametrize("names", ["ab*", "aA*"])

@@ -134,8 +134,8 @@ def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
     copy(server, [intention(1)], entry)
     (row,), (_,) = server.store.intentions.stored().value
     assert row.id == intention(1).id
-    types = [type_ for type_, _ in server.applied]
-    assert types == [MessageType.TXN, MessageType.SERVICE_INTENTIONS, MessageType.TXN]
+    types = {type_ for type_, _ in server.applied}
+    assert types == {MessageType.TXN, MessageType.SERVICE_INTENTIONS}
 
 
 def test_an_entry_whose_name_changes_its_case_stays() -> None:

@@ -7,12 +7,12 @@ get both as `Intention`.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.base import is_nil
+from proconsul.domain.base import bytes_of, is_nil
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
     IntentionJWTRequirement,
@@ -151,6 +151,26 @@ def as_entries(
             modify_index=max(row.modify_index for row in group),
         )
         yield _with_rows(entry, group) if group else entry
+
+
+def whole_entry(
+    stored: ServiceIntentionsConfigEntry | None, rows: Sequence[Intention]
+) -> ServiceIntentionsConfigEntry | None:
+    """Returns both forms of one destination as an entry with the same decisions, or None if it has none.
+
+    Rows of another spelling are left out. Of equal precedence, the oldest source is first, as in Consul.
+    """
+    if not rows:
+        return stored
+    name = stored.name if stored else max(row.destination_name for row in rows)
+    own = [row for row in rows if row.destination_name == name]
+    entry = next(as_entries(own, [stored] if stored else []), None)
+    if entry is None:
+        return None
+    ages = {row.id: (bytes_of(row.raw_created_at), row.create_index) for row in own}
+    sources = sorted(entry.sources or (), key=lambda source: ages.get(source.legacy_id, (b"", 0)))
+    index = max(entry.modify_index, *(row.modify_index for row in rows))
+    return replace(entry.with_sources(sources), modify_index=index)
 
 
 def _with_rows(

@@ -1,0 +1,158 @@
+"""Changes the intentions of one destination, whichever form they have (ADR 14).
+
+Before an entry changes, the rows of its destination move into it, which changes no decision. One command
+then replaces the whole policy. All writes run inside `exclusively`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import cast
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.base import encode
+from proconsul.domain.catalog.bounds import excess_in_entry
+from proconsul.domain.kv.txn import TxnOp, TxnRequest
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import source_of
+from proconsul.mesh.config_entries.intentions import (
+    check_fit,
+    commit_entry,
+    require_kind,
+    validate_entry,
+)
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, refuse
+from proconsul.state.errors import StateError
+from proconsul.state.txn import TxnOutcome
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+
+
+def exclusively(context: ServerContext, destination: str) -> AbstractAsyncContextManager[None]:
+    """Surrounds a write, so that nothing else changes the intentions of any spelling of this name."""
+    return context.exclusively(("intentions", go_lower(destination)))
+
+
+def has_rows(context: ServerContext, entry: c.ConfigEntry) -> bool:
+    """Returns True if writing or deleting this entry of any kind also replaces rows."""
+    return entry.KIND == c.SERVICE_INTENTIONS and bool(context.store.tables.rows_to(entry.name))
+
+
+def require_replacement(context: ServerContext, request: ConfigEntryRequest) -> ConfigEntryRequest:
+    """Returns the request. Raises `RequestError` if it replaces rows beside an older server of ours.
+
+    As the primary's leader, that server would keep the rows. As a secondary's, it would mix both policies.
+    """
+    if has_rows(context, request.entry):
+        consequence = "cannot replace the intentions of `intention create` atomically"
+        if problem := context.replicas.refusal_among_ours(Capability.WHOLE_INTENTIONS, consequence):
+            raise RequestError(
+                f"{problem.reason}. Until then, use `intention create` and `intention delete`"
+            )
+    return request
+
+
+async def replace_policy(context: ServerContext, request: ConfigEntryRequest) -> None:
+    """Writes or deletes an entry unconditionally, in place of all intentions of its destination.
+
+    Raises `ProconsulError`. Either the old policy or the new one is then in effect.
+    """
+    name = request.entry.name
+    intentions = context.store.intentions
+    if not (intentions.is_migrated or context.raft_servers().has(Capability.LEGACY_INTENTIONS)):
+        raise RequestError("the intentions are being migrated to config entries: try again")
+    rows = context.store.tables.rows_to(name)
+    whole = _whole(context, name)
+    if others := {row.destination_name for row in rows} - {whole.name}:
+        raise RequestError(
+            f"{go_quote(whole.name)} also has intentions in another case of letters, and one entry "
+            f"cannot hold both: remove those for {go_quote(min(others))} with `intention delete`"
+        )
+    needs_entry = request.op != c.DELETE or intentions.entry(name) is not None
+    if rows and needs_entry and whole.sources:
+        await commit_entry(context, ConfigEntryRequest(c.UPSERT, context.datacenter, whole))
+    if rows:
+        await commit_rows(context, [(ixn.DELETE, ixn.Intention(id=row.id)) for row in rows])
+    if needs_entry:
+        await commit_entry(context, request)
+
+
+async def change_source(
+    context: ServerContext, old: ixn.Intention, new: ixn.Intention | None
+) -> None:
+    """Replaces the source with the services of `old`, which need not exist. Raises `ProconsulError`.
+
+    None deletes it, unless `old` is a row that another source hides. The entry ends with its last source.
+    """
+    name = old.destination_name
+    added = []
+    if new is not None:
+        has_own_meta = new.meta != _whole(context, name).meta
+        added = [source_of(new if has_own_meta else replace(new, meta=None))]
+        # The other sources may be Consul's, and need not pass our stricter rules.
+        alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
+        refuse(excess_in_entry(replace(alone, sources=added)))
+        await validate_entry(alone.with_sources(added))
+    entry = _whole(context, name)
+    if entry.name != name:
+        raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
+    is_row = context.store.intentions.get(old.id).value is not None
+
+    def is_replaced(source: c.SourceIntention) -> bool:
+        if new is not None:
+            is_namesake = go_lower(source.name) == go_lower(new.source_name)
+            return source.is_local and (source.name == old.source_name or is_namesake)
+        if is_row:
+            return source.legacy_id == old.id
+        return source.is_local and source.name == old.source_name
+
+    before = entry.sources or []
+    at = next((at for at, source in enumerate(before) if is_replaced(source)), len(before))
+    rest = (source for source in before[at:] if not is_replaced(source))
+    entry = entry.with_sources([*before[:at], *added, *rest])
+    if new is not None:
+        refuse(excess_in_entry(entry))
+        check_fit(context.store, entry)
+        require_kind(context, c.SERVICE_INTENTIONS)
+    op = c.UPSERT if entry.sources else c.DELETE
+    await replace_policy(context, ConfigEntryRequest(op, context.datacenter, entry))
+
+
+async def delete_row(context: ServerContext, row: ixn.Intention) -> None:
+    """Deletes a row, and rewrites another one of its destination. Raises `ProconsulError`.
+
+    That raises the entry's `ModifyIndex`. Otherwise a check-and-set could bring the deleted intention back.
+    """
+    deleted = ixn.Intention(id=row.id)
+    for other in context.store.tables.rows_to(row.destination_name):
+        if other.id != row.id:
+            await commit_rows(context, [(ixn.DELETE, deleted), (ixn.UPDATE, other)])
+            return
+    request = ixn.IntentionRequest(datacenter=context.datacenter, op=ixn.DELETE, intention=deleted)
+    await context.apply(MessageType.INTENTION, request)
+
+
+async def commit_rows(context: ServerContext, changes: Sequence[tuple[str, ixn.Intention]]) -> None:
+    """Applies (operation, row) pairs in one transaction. Raises `StateError` and Raft's errors."""
+    ops = [
+        TxnOp(intention=Raw(encode(ixn.IntentionRequest(op=op, intention=row))))
+        for op, row in changes
+    ]
+    response = await context.apply(MessageType.TXN, TxnRequest(ops=ops))
+    if isinstance(response, TxnOutcome) and response.errors:
+        raise StateError("; ".join(error.what for error in response.errors))
+
+
+def _whole(context: ServerContext, name: str) -> c.ServiceIntentionsConfigEntry:
+    found = context.store.config_entries.find(c.SERVICE_INTENTIONS, name)
+    return cast(
+        "c.ServiceIntentionsConfigEntry", found or c.ServiceIntentionsConfigEntry(name=name)
+    )

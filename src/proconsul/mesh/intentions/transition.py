@@ -1,0 +1,126 @@
+"""Orders a secondary's writes, so that none allows a call that both the old and the new intentions deny.
+
+One command changes either one entry or several rows. A decision depends on both forms, for the destination
+and for `*` (ADR 14). This module only plans.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.entries import whole_entry, without_conditions
+from proconsul.mesh.config_entries.replication import difference
+from proconsul.state.intentions import Stored
+from proconsul.util.gocase import go_lower
+
+RowChange = tuple[str, ixn.Intention]
+"""An operation, and its row."""
+
+
+def stages(old: Stored, new: Stored) -> Iterator[Stored]:
+    """Yields the states to pass through before `new`. Most changes need none.
+
+    Reach each by writing entries, then changing rows, and then deleting entries.
+    """
+    gone, changed = difference(old.entries, new.entries)
+    by_entry = {go_lower(entry.name) for entry in (*gone, *changed)}
+    if not by_entry:
+        return
+    groups = row_changes(old.rows, new.rows)
+    by_row = {go_lower(row.destination_name) for group in groups for _, row in group}
+    involves_wildcard = by_entry | by_row > {ixn.WILDCARD}
+    names = (by_entry & by_row) | ({ixn.WILDCARD} if involves_wildcard else set())
+    if not names:
+        return
+    before = _without_rows(old, names)
+    after = _without_rows(new, names)
+    yield before
+    if involves_wildcard:
+        strictest = _strictest(_wildcard(before), _wildcard(after))
+        for rows, entries in (before, after):
+            others = [entry for entry in entries if entry.name != ixn.WILDCARD]
+            yield Stored(rows, [*others, strictest] if strictest.sources else others)
+    yield after
+    yield Stored(new.rows, after.entries)
+
+
+def _without_rows(state: Stored, names: set[str]) -> Stored:
+    """Returns a state with the same decisions, in which the rows of these destinations are sources."""
+    entries = {go_lower(entry.name): entry for entry in state.entries}
+    rows = defaultdict(list)
+    for row in state.rows:
+        rows[go_lower(row.destination_name)].append(row)
+    for name in names:
+        if entry := whole_entry(entries.get(name), rows[name]):
+            entries[name] = entry
+            rows[name] = [row for row in rows[name] if row.destination_name != entry.name]
+    return Stored([row for group in rows.values() for row in group], list(entries.values()))
+
+
+def _wildcard(state: Stored) -> ServiceIntentionsConfigEntry:
+    found = (entry for entry in state.entries if entry.name == ixn.WILDCARD)
+    return next(found, ServiceIntentionsConfigEntry(name=ixn.WILDCARD))
+
+
+def _strictest(
+    old: ServiceIntentionsConfigEntry, new: ServiceIntentionsConfigEntry
+) -> ServiceIntentionsConfigEntry:
+    """Returns an entry with the restrictions of both, and only the allowances that they share."""
+    if old.jwt != new.jwt:
+        old = without_conditions(old)
+        new = without_conditions(new)
+    before, after = ({_caller(s): s for s in entry.sources or ()} for entry in (old, new))
+    sources = []
+    for caller, source in (before | after).items():
+        versions = [side[caller] for side in (after, before) if caller in side]
+        if denials := [version for version in versions if version.action != ixn.ALLOW]:
+            sources.append(denials[0])
+        elif caller in before and caller in after:
+            sources.append(source)
+        elif new.jwt_providers():  # Without this source, the default policy could admit the caller.
+            sources.append(replace(source, action=ixn.DENY))
+    return new.with_sources(sources)
+
+
+def _caller(source: SourceIntention) -> tuple[object, ...]:
+    return source.name, source.peer, source.datacenter, source.partition, source.sameness_group
+
+
+def row_changes(
+    old: Sequence[ixn.Intention], new: Sequence[ixn.Intention]
+) -> list[list[RowChange]]:
+    """Returns groups that must each stay in one transaction. Those that take access away come first.
+
+    Rows whose services change form one group in the middle. Each group begins with its deletions, because
+    two rows could not exchange their services otherwise.
+    """
+    owners = {row.sides: row.id for row in new}
+    wanted = {row.id: row for row in new}
+    kept = {
+        row.id: row.hash
+        for row in old
+        if row.id in wanted and owners.get(row.sides, row.id) == row.id
+    }
+    changes = [(ixn.DELETE, row) for row in old if row.id not in kept]
+    changes += [(ixn.UPDATE, row) for row in new if kept.get(row.id) != row.hash]
+    pairs = ((row, wanted.get(row.id, row)) for row in old)
+    moved = {row.sides for pair in pairs if _names(pair[0]) != _names(pair[1]) for row in pair}
+    groups: dict[tuple[str, ...], list[RowChange]] = {}
+    for op, row in changes:
+        groups.setdefault(() if row.sides in moved else row.sides, []).append((op, row))
+
+    def rank(sides: tuple[str, ...]) -> int:
+        op, row = groups[sides][-1]
+        opens = (op == ixn.UPDATE) == (row.action == ixn.ALLOW)
+        return (1 if opens else -1) if sides else 0
+
+    return [groups[sides] for sides in sorted(groups, key=rank)]
+
+
+def _names(row: ixn.Intention) -> tuple[str, ...]:
+    return row.source_namespace, row.source_name, row.destination_namespace, row.destination_name
