@@ -88,12 +88,13 @@ def all_deny(everybody: list[AgentProcess], *names: str) -> None:
 
 
 def with_both_forms(server: AgentProcess) -> str:
-    """Denies `web` and `admin` in an entry, and `old` in a row, whose ID it returns."""
-    create(server, "admin", "db", "allow")
+    """Denies `web`, `admin` and `old` in an entry, and leaves a row for `cache`. Returns the ID of `old`."""
+    create(server, "old", "cache", "deny")
+    row_id = create(server, "old", "db", "deny")
     server.put("/v1/config", HTTP)
-    sources = {"Name": "web", "Permissions": PERMISSIONS}, {"Name": "admin", "Action": "deny"}
-    server.put("/v1/config", entry(*sources))
-    return create(server, "old", "db", "deny")
+    server.put(f"{IXN}/exact?source=web&destination=db", {"Permissions": PERMISSIONS})
+    create(server, "admin", "db", "deny")
+    return row_id
 
 
 def beside(agents: Agents, first: AgentProcess, **config: Any) -> AgentProcess:
@@ -169,6 +170,7 @@ def test_consul_restores_our_snapshots_without_allowing_more(agents: Agents) -> 
     assert [row["SourceName"] for row in matches if row.get("Permissions")] == ["web"]
     theirs.put("/v1/snapshot", ours.request("GET", "/v1/snapshot")[2])
     assert denied(theirs) == set(CALLERS)
+    assert denied(theirs, "cache") == {"old"}
     assert theirs.get(exact)["Action"] == "deny"
     assert theirs.get(f"{IXN}/exact?source=web&destination=db")["Permissions"] == PERMISSIONS
 

@@ -51,7 +51,11 @@ def following(tmp_path_factory: pytest.TempPathFactory) -> Build:
     directory = tmp_path_factory.mktemp("following")
     package = shutil.copytree(ROOT / "src/proconsul", directory / "src/proconsul")
     for file, before, line in (
-        ("compat/capabilities.py", "@property", f"SERVICE_STEWARD = 1 << {len(Capability)}"),
+        (
+            "compat/capabilities.py",
+            "@property",
+            f"SERVICE_STEWARD = 1 << {(~Capability.NONE).value.bit_length()}",
+        ),
         (
             "domain/catalog/types.py",
             "enable_tag_override:",

@@ -1,7 +1,7 @@
 """Random changes of intentions by all commands and routes, for an agent of either program.
 
-Left out: other cases of letters, namespaces, JWT, the metadata of single intentions, and a peer's service
-with the name of a local one. proconsul differs from Consul there on purpose.
+Left out: other cases of letters, namespaces, JWT, metadata, renaming a source by ID, writing an unchanged
+entry, and a peer's service with the name of a local one.
 """
 
 from __future__ import annotations

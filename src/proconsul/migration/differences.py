@@ -191,8 +191,8 @@ DIFFERENCES = (
     Difference("// and .. are part of a key, name or ID", attrgetter("odd_keys")),
     Difference("A key with the segment .., or a space at either end", attrgetter("odd_keys")),
     Difference(
-        "service-intentions entries exist beside the intentions of Consul 1.8",
-        d.rows_where(INTENTIONS),
+        "Intentions can be written by ID after config write",
+        d.either(d.entries_where("service-intentions"), d.rows_where(INTENTIONS)),
     ),
     Difference("The CA signs one identity per certificate", d.own_root),
     Difference(

@@ -83,3 +83,21 @@ def test_a_branch_gives_up_only_the_protocol_that_contradicts_the_centre(
         federation.until(lambda name=name: t1.get(f"/v1/config/service-resolver/{name}"))
         federation.sleep(2)
         assert [row["Name"] for row in t1.get("/v1/config/service-defaults")] == kept
+
+
+@starts_from(hub_and_branch)
+def test_an_entry_replaces_the_intentions_of_a_branch_that_was_away(federation: Federation) -> None:
+    def sources() -> set[str]:
+        rows = federation.server("dc2").get("/v1/connect/intentions")
+        return {row["SourceName"] for row in rows if row["DestinationName"] == "db"}
+
+    for source in ("old", "dc:dc2/till"):
+        federation["s1"].run(f"intention create {source} api")
+    entry = federation["s1"].get("/v1/config/service-intentions/api")
+    assert {source["Name"] for source in entry["Sources"]} == {"old", "till"}
+    federation["s1"].run("intention create old db")
+    federation.until(lambda: sources() == {"old"})
+    federation.cut_link("dc1", "dc2")
+    _write(federation, entry | {"Name": "db", "Sources": [{"Name": "new", "Action": "allow"}]})
+    federation.heal()
+    federation.until(lambda: sources() == {"new"})

@@ -211,7 +211,7 @@ class ConfigEntries:
             if request.op == c.DELETE_CAS:
                 stored = context.store.config_entries.get(entry.kind, entry.name).value
                 if stored is None or stored.modify_index != entry.modify_index:
-                    return ce.ConfigEntryDeleteResponse(deleted=False)
+                    return ce.ConfigEntryDeleteResponse(deleted=stored is None)  # as in Consul
             await self._commit(replace(request, op=c.DELETE))
         if entry.kind == ACME_CERTIFICATE:
             await delete_issued(context, entry.name)

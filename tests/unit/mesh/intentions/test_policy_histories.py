@@ -35,9 +35,9 @@ class Model:
             case "read":
                 self._read_at[to] = version
                 return True
+            case "remove-cas" if not actions:  # The command refuses the index 0.
+                return bool(self._read_at[to]) or not step.by_command
             case "write-cas" | "remove-cas" if self._read_at[to] != version:
-                return False
-            case "remove-cas" if not actions:
                 return False
             case "create" if exists:
                 return False

@@ -216,6 +216,18 @@ def test_only_a_destination_without_an_entry_gets_rows() -> None:
     ]
 
 
+def test_a_row_that_moves_into_its_entry_keeps_its_id_and_metadata() -> None:
+    old = replace(row("old"), id=str(UUID(int=1)), meta={"team": "shop"})
+    stored: Any = from_map(ONLY_NEW).normalize()
+    server = upgraded(Remote([old], [stored]))
+    create(server, row("web"))
+    (moved,) = (each for each in server.listed() if each.id == old.id)
+    assert (moved.meta, server.store.intentions.stored().value.rows) == (old.meta, [])
+    renamed = replace(moved, source_name="older")
+    server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=renamed))
+    assert {source for source, _ in listed(server)} == {"older", "new", "web", "*"}
+
+
 def test_a_check_and_set_does_not_bring_back_a_deleted_intention() -> None:
     server = Server()
     first = create(server, row("old"))
