@@ -106,7 +106,7 @@ class ServerInMemory:
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
-        self.exclusively = WritesInFlight(mock.AsyncMock()).exclusively
+        self._locks = WritesInFlight(mock.AsyncMock())
         self.replicas: Any = SimpleNamespace(refusal_among_ours=lambda *_: None)
         address = ("127.0.0.1", 8300)
         identity = Identity("s1", "i", "dc1", "dc1")
@@ -174,6 +174,9 @@ class ServerInMemory:
 
     async def consistent_read(self) -> None:
         self.consistent += 1
+
+    def exclusively(self, key: Any) -> Any:
+        return self._locks.exclusively(key)
 
     async def settled(self, _type: MessageType, _request: Any) -> None:
         """Nothing is ever in flight."""

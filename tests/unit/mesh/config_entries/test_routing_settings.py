@@ -180,8 +180,9 @@ def test_a_provider_exists_as_long_as_it_is_named(mesh: TwoDatacenters) -> None:
 def test_deleting_one_caller_does_not_lift_the_jwt_from_another(mesh: TwoDatacenters) -> None:
     rows = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
     (web,) = (ixn.Intention(id=row.id) for row in rows if row.source_name == "web")
-    with pytest.raises(ProconsulError, match='also applies to "older"'):
-        mesh.dc1.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=ixn.DELETE, intention=web))
+    mesh.dc1.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=ixn.DELETE, intention=web))
+    (older,) = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
+    assert (older.source_name, bool(older.jwt), older.allows_everything) == ("older", True, False)
 
 
 def test_mesh_why_knows_that_a_token_is_needed(mesh: TwoDatacenters) -> None:
