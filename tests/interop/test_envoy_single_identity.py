@@ -111,8 +111,8 @@ async def test_a_second_identity_reaches_no_authorizer_script_or_application(
                 callees.checks.clear()
                 for names in forged_names(own, PAYMENTS):
                     is_echoed = await echoed(cluster, issue(authority, names), *route)
-                    told = [check.source.principal for check in callees.checks]
-                    assert (is_echoed, told) == (False, []), (names, route)
+                    principals = [check.source.principal for check in callees.checks]
+                    assert (is_echoed, principals) == (False, []), (names, route)
             if not is_gateway:
                 seen = await centre.request(centre.leaf("shop1", "till"), HINTS)
                 assert f"x-names: {TILL}\r\n" in seen

@@ -29,7 +29,7 @@ class CallLimit:
             self._allowance = CallAllowance(rate, burst)
 
     def admit(self, method: Method | None = None) -> None:
-        """Counts a call, or without a method the transfer of a snapshot. Raises `RateExceededError`."""
+        """Counts a call. `method` is None for the transfer of a snapshot. Raises `RateExceededError`."""
         if not self.is_set:
             return
         now = asyncio.get_running_loop().time()

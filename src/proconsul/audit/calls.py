@@ -132,7 +132,9 @@ class RpcAudit:
             try:
                 response = await _decode_forwarded(method, response.body)
             except ProconsulError:
-                if may_disclose:  # The server that has made the response records their owners.
+                if (
+                    may_disclose
+                ):  # It may be a delta. The server that has responded logs the details.
                     self._note_disclosure(event, method, request, {"secrets_forwarded": True})
                 return
         if has_outcome:

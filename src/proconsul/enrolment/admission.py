@@ -39,7 +39,7 @@ def check_trust(record: Membership, request: InviteRequest, site: Site) -> None:
 
 
 def suggest_names(record: Membership, name: str) -> str:
-    """Returns a space and a question that names similar datacenters, the closest first, or ""."""
+    """Returns " Did you mean NAME?" with the similar datacenters, the closest first, or "" if none is."""
     roles = record.roles
     members = {*record.datacenters, *(row.datacenter for row in record.servers())} - roles.removed
     branches = set(filter(roles.is_branch, roles.confined or ()))

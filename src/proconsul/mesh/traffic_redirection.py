@@ -173,7 +173,7 @@ def _network(value: str) -> IPv4Network | IPv6Network:
         raise UsageError(f"-exclude-outbound-cidr needs an address or a network: {error}") from None
     if "%" in value or (isinstance(network, IPv6Network) and network.network_address.ipv4_mapped):
         raise UsageError(
-            f"-exclude-outbound-cidr cannot match {value!r}: give no zone, and write IPv4 as IPv4"
+            f"-exclude-outbound-cidr cannot match {value!r}: use neither a zone nor an IPv4-mapped address"
         )
     return network
 

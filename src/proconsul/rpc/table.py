@@ -170,7 +170,7 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
 
     @property
     def controls_access(self) -> bool:
-        """True if a revocation may need it, so that it has a reserve beyond the limits of rates."""
+        """True if a revocation may depend on this method, which may then use the rate limits' reserve."""
         return self.name.partition(".")[0] in _ACCESS_SERVICES
 
     @override

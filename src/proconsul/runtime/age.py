@@ -20,7 +20,7 @@ class AgeError(ProconsulError):
 
 
 def is_encrypted(file: IO[bytes]) -> bool:
-    """Returns True if a binary or armored age file begins at the current position, which it keeps."""
+    """Returns True if a binary or armored age file begins at the current position. It seeks back there."""
     position = file.tell()
     start = file.read(max(map(len, _HEADERS)))
     file.seek(position)
@@ -38,7 +38,7 @@ def key_lines(text: str) -> list[str]:
 
 
 class AgeRecipients:
-    """Public keys. Each of their private keys can decrypt a file alone."""
+    """Public keys. Any one of their private keys can decrypt a file."""
 
     def __init__(self, keys: Iterable[str]) -> None:
         """Raises `AgeError` if there is no key, or an invalid one."""

@@ -227,7 +227,7 @@ class ServerContext:
         await self._in_flight.settled(rows_of(type_, request, self.store, authorizing=True))
 
     def exclusively(self, key: Hashable) -> AbstractAsyncContextManager[None]:
-        """Surrounds reads and writes between which no other holder of `key` may write.
+        """Returns the lock for `key`, which protects a sequence of reads and writes.
 
         Inside, the writes of earlier holders and of former leaders are applied. Raises Raft's errors.
         """

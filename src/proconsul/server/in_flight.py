@@ -60,7 +60,7 @@ class WritesInFlight:
 
     @asynccontextmanager
     async def exclusively(self, row: Hashable) -> AsyncIterator[None]:
-        """Surrounds a change of several commands. It begins once the outcome of earlier ones is known."""
+        """Locks a row for several commands, and first waits until the outcome of earlier ones is known."""
         rows = frozenset((row,))
         lock = self._locks.setdefault(row, FairSemaphore(1))
         async with lock.slot():

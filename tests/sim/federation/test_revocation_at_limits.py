@@ -1,4 +1,4 @@
-"""An application that uses up the limits of rates does not keep a denial from arriving."""
+"""An application that uses up the rate limits does not keep a denial from arriving."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ PEER_PORT = 5000
 
 
 class OptionalFeatures:
-    """The config entries, the edge and the peer. Both lead to `api` in dc1, or in its successor."""
+    """The config entries, and an edge and a peer that call `api` in dc1, or in its successor."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger

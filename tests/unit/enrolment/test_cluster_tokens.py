@@ -1,4 +1,4 @@
-"""The token that a server has chosen at its enrolment ends with it (ADR 43)."""
+"""The token that a server has chosen at its enrolment is revoked with it (ADR 43)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def works(leader: Any, secret: str = "secret") -> bool:
 
 
 @pytest.mark.parametrize("revoked", [SERVER, POD, CLIENT, ELSEWHERE])
-async def test_it_ends_with_any_server_of_its_datacenter_as_does_a_replacement(
+async def test_the_token_and_its_replacement_are_revoked_with_any_server_of_their_datacenter(
     revoked: ListedMachine,
 ) -> None:
     leader = await leader_with_token()
@@ -50,7 +50,7 @@ async def test_it_ends_with_any_server_of_its_datacenter_as_does_a_replacement(
 
 
 @pytest.mark.parametrize("roles", [("client",), ("gateway", "server")])
-async def test_it_ends_with_the_role_of_a_server(roles: tuple[str, ...]) -> None:
+async def test_the_token_is_revoked_when_a_server_gives_up_its_role(roles: tuple[str, ...]) -> None:
     leader = await leader_with_token()
     rows = listing.token_revocations(leader.membership.ledger, SERVER, replace(SERVER, roles=roles))
     await leader.membership.commit(*rows)
@@ -69,7 +69,7 @@ async def test_it_ends_with_the_role_of_a_server(roles: tuple[str, ...]) -> None
         (revocation(ELSEWHERE), 150, True),
     ],
 )
-async def test_a_leader_deletes_one_that_an_older_release_has_left(
+async def test_a_leader_deletes_a_token_that_an_older_release_has_left(
     end: Revocation, at_s: int, is_kept: bool
 ) -> None:
     leader = await leader_with_token()

@@ -150,15 +150,17 @@ def withdraw(parsed: Parsed) -> None:
     if parsed["branch"]:
         return
     out(
-        f"Our proxies refuse its certificates for {services} in all reachable datacenters with current"
-        " servers. One that release 0.2.0 has signed works until it expires, unless you revoke the machine."
+        f"Our proxies refuse its certificates for {services} in all reachable datacenters with upgraded"
+        " servers. A certificate that release 0.2.0 has signed works until it expires, unless you revoke"
+        " the machine."
     )
     if parsed["keep-connections"]:
         out("Open connections stay. To close them, repeat this without -keep-connections.")
     else:
         out(
             f"Open connections from {services} are closed, also those of other machines and those that a"
-            " wildcard allows. If the machine is in a branch, so are all from there to other datacenters."
+            " wildcard allows. If the machine is in a branch, all connections from there to other"
+            " datacenters are closed, too."
         )
 
 

@@ -34,7 +34,7 @@ def remove(primary: Client, intention: Intention) -> None:
     entry, others = _read(primary, intention)
     if others == entry.sources:
         raise CommandError("it does not exist")
-    # A source that is added later would no longer need the JWT.
+    # The entry is deleted with its last source, so a source that is added later would need no JWT.
     if not others and entry.jwt and entry.jwt.providers:
         raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
     _write(primary, entry, others)

@@ -69,5 +69,7 @@ def run(flags: Parsed) -> None:
         excluded_outbound_ports=flags["exclude-outbound-port"],
     )
     if not install_rules(redirection, flags["netns"]):
-        err("==> IPv6 is off, and got no rules. If you turn it on, repeat this with ip6tables.")
+        err(
+            "==> IPv6 is off, so it has no rules. Before you turn it on, install ip6tables and repeat this."
+        )
     out("Successfully applied traffic redirection rules")

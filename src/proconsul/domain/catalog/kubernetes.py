@@ -12,7 +12,7 @@ from proconsul.domain.system_metadata import Record
 CLUSTER = "kubernetes"
 """The key of the cluster's token in an enrolment, and the name of its additional policy."""
 ANY_NODE = "*"
-"""The node in the row of a cluster's token, which belongs to no machine and ends with any of its servers."""
+"""The node in the row of a cluster's token. That token has no machine, and is revoked with any server."""
 NAMESPACE_TAG = "k8s"
 """The Serf tag of a server in a pod. It only chooses the wording of remedies, so it is not verified."""
 HOST_TAG = "host_ip"

@@ -50,7 +50,7 @@ def describe_site(datacenter: str, trust: str, *, is_new: bool) -> str:
     """Says whether an invited datacenter is new, and what it is trusted with. Older servers omit `trust`."""
     if trust not in _TRUSTED_WITH:
         return (
-            f"An older agent or server does not say whether {datacenter} is new, or a full member that"
+            f"The agent or the servers are too old to report whether {datacenter} is new, and whether it"
             " gets the management token. Check the name with `proconsul federation status`."
         )
     return (

@@ -1,7 +1,8 @@
-"""Decides when the tokens end that servers have chosen at their enrolment (ADR 43).
+"""Decides when to revoke the tokens that servers have chosen at their enrolment (ADR 43).
 
-All pods of a cluster read that token from one Secret, and its row names no machine. So the end of any server
-ends all such tokens of its datacenter. The other servers replicate with their own tokens.
+All pods of a cluster read that token from one Secret, and its row names no machine. So all such tokens of a
+datacenter are revoked when any of its servers is revoked or replaced, or gives up its role. The other servers
+replicate with their own tokens.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ def held_by(record: Membership, machine: ListedMachine) -> list[ListedToken]:
 
 
 def revocation_of(token: ListedToken, at_s: int) -> Revocation:
-    """Returns the row that ends a cluster's token."""
+    """Returns the row that revokes a cluster's token."""
     return Revocation(Revoked.TOKEN, token.id, at_s, "a server that had it has ended")
 
 
 def revocations_for(
     record: Membership, machine: ListedMachine, at_s: int, successors_secret: str = ""
 ) -> list[Revocation]:
-    """Returns the rows that go with the end of a server.
+    """Returns the rows that revoke the cluster's tokens when it loses this server. `at_s` is Unix time.
 
     A pod that has lost its volume replaces itself with the same Secret, so that token stays.
     """
@@ -53,9 +54,9 @@ def revocations_for(
 
 
 def has_outlived_server(record: Membership, token: ListedToken, created_s: int, now_s: int) -> bool:
-    """Returns True if a server has ended since the token was created. Times are in Unix seconds.
+    """Returns True if a server was revoked or replaced after the token's creation. Times are Unix seconds.
 
-    This finds the ends that an older release has recorded, or a leader that did not know the token.
+    An older release, or a leader that did not know the token, has then revoked only the server.
     """
     ends = (
         record.revocation(Revoked.KEY, server.key_id)
@@ -68,5 +69,5 @@ def has_outlived_server(record: Membership, token: ListedToken, created_s: int, 
 
 
 def is_pod(server: ListedMachine) -> bool:
-    """Returns True for a server with a name that the chart gives."""
+    """Returns True for a server whose name has the form that the Helm chart uses."""
     return ordinal_of(server.node) >= 0

@@ -1,7 +1,7 @@
 """Derives from the membership record which leaves are refused although their machine is not revoked (ADR 62).
 
-A machine loses a name by a withdrawal, with a role, or when it is replaced or retired. `exclusions` has the
-revocations, whose limits are separate.
+A machine loses a service name when the name is withdrawn, when its role is removed, or when the machine is
+replaced or retired. `exclusions` handles revoked machines, which have separate limits.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from proconsul.domain.mesh.ca.anchors import grant_marker, role_marker
 WITHDRAWALS_MAX = 32
 """How many of the latest withdrawals of one name from one machine are excluded."""
 CUTOFFS_MAX = 256
-"""The limit of the same for open connections. A machine gets no more tokens than that."""
+"""How many withdrawals of one grant can close connections. A machine gets no more tokens than that."""
 PRECEDENCE_S = 72 * 3600
 """For the default life of a leaf, a withdrawal outranks later routine events such as retirements."""
 CUTOFF = "cutoff"
@@ -88,9 +88,9 @@ def withdrawals_in(record: Membership) -> Withdrawals:
 def _latest_first(grants: Mapping[Grant, ListedMachine]) -> Iterator[EndedGrant]:
     for grant in sorted(grants, key=lambda row: (-row.withdrawn_s, row.id)):
         machine = grants[grant]
-        for term in range(grant.withdrawals)[::-1][:WITHDRAWALS_MAX]:
-            marker = grant_marker(marker_of(machine), grant.service, term)
-            yield EndedGrant((grant.withdrawn_s + PRECEDENCE_S, term), marker, machine)
+        for number in range(grant.withdrawals)[::-1][:WITHDRAWALS_MAX]:
+            marker = grant_marker(marker_of(machine), grant.service, number)
+            yield EndedGrant((grant.withdrawn_s + PRECEDENCE_S, number), marker, machine)
 
 
 def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGrant]:
@@ -99,7 +99,7 @@ def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGran
 
 
 def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:
-    """The record lacks a machine's earlier roles, so all count that it does not have now."""
+    """Yields each role that a machine lacks after a change, since the record omits its earlier roles."""
     changed = filter(None, grouped(record.revocations, changed_enrolment))
     for machine in lookup(record.machines, by_enrolment, *changed):
         for role in SERVICE_OF_ROLE:

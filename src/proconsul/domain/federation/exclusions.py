@@ -24,7 +24,8 @@ from proconsul.domain.mesh.ca.anchors import machine_marker
 from proconsul.domain.mesh.intentions.types import folded
 
 MARKERS_MAX = 1024
-"""How many of the latest revoked machines an anchor excludes, and as many ended grants. Each is 50 bytes."""
+"""How many of the latest revoked machines an anchor excludes. Each takes about 50 bytes in a proxy.
+`ended_grants` may add the same number again."""
 BRANCH_MARKERS_MAX = 128
 INCARNATIONS_MAX = 64
 """How many incarnations of one name are excluded. An intruder may have raised the count at will."""

@@ -135,14 +135,14 @@ def token_revocations(
 ) -> list[Revocation]:
     """Returns the rows that revoke the tokens of the roles that a machine has dropped."""
     revoked_kinds = set(token_kinds(old.roles)).difference(token_kinds(new.roles))
-    shared = (
-        [] if new.is_server else cluster_tokens.revocations_for(ledger.record, old, new.enrolled_s)
-    )
-    return shared + [
+    rows = [
         Revocation(Revoked.TOKEN, token.id, new.enrolled_s, "its role was removed")
         for token in ledger.rows_of(old)
         if token.kind in revoked_kinds
     ]
+    if new.is_server:
+        return rows
+    return cluster_tokens.revocations_for(ledger.record, old, new.enrolled_s) + rows
 
 
 def revocations_of(

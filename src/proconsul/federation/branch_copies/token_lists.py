@@ -34,7 +34,7 @@ class BranchTokenList(QueryMeta, frozen=True):
 
     rows: tuple[_Row, ...] = ()
     links_index: int = 0
-    """The last change of a policy or role. With it, equal lists give each branch equal stubs."""
+    """The last change of a policy or role. It makes the list differ whenever a branch's stubs may differ."""
 
     def stubs(self, view: BranchAcls) -> Steps[list[t.ACLTokenListStub]]:
         """Returns the stubs of the copies that `view.token` gives, in the order of their accessors."""

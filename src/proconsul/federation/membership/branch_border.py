@@ -29,6 +29,9 @@ BATCHES_BURST = 40
 ROOT_CHANGES_PER_S = 1 / 600
 """Each change of a branch's roots is sent to every proxy of the federation."""
 ROOT_CHANGES_BURST = 12
+REPEATED_WITHDRAWALS_PER_S = ROOT_CHANGES_PER_S
+"""A withdrawal is sent to every proxy, too."""
+REPEATED_WITHDRAWALS_BURST = SERVICES_MAX
 BYTES_PER_S = 64 << 10
 BYTES_BURST = 8 << 20
 TRANSFER_BYTES = 64 << 10
@@ -49,7 +52,7 @@ class BranchBorder:
             lambda: TokenBucket(ROOT_CHANGES_PER_S, ROOT_CHANGES_BURST)
         )
         self._withdrawals = defaultdict[str, TokenBucket](
-            lambda: TokenBucket(ROOT_CHANGES_PER_S, SERVICES_MAX)
+            lambda: TokenBucket(REPEATED_WITHDRAWALS_PER_S, REPEATED_WITHDRAWALS_BURST)
         )
         self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()

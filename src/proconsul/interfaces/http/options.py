@@ -189,7 +189,7 @@ def refuse_other_places(
 
 
 def is_set(req: ApiRequest, name: str) -> bool:
-    """Reads a switch, which is on without a value or with a true one of Go's ParseBool.
+    """Reads a switch, which is on if it has no value, or one that Go's ParseBool reads as true.
 
     Raises `HttpError` for a value that is not a boolean, and for values that contradict each other.
     """

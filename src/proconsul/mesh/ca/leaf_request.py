@@ -67,7 +67,7 @@ def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
 
 
 def markers(chain_pem: str) -> frozenset[str]:
-    """The names by which anchors can exclude the leaf (ADR 62)."""
+    """Returns the names by which anchors can exclude the leaf (ADR 62). Raises `CertificateError`."""
     from proconsul.pki.anchors import markers_in
 
     return markers_in(chain_pem)

@@ -37,19 +37,19 @@ from proconsul.util.goquote import go_quote
 
 
 def exclusively(context: ServerContext, destination: str) -> AbstractAsyncContextManager[None]:
-    """Surrounds a write, so that nothing else changes the intentions of any spelling of this name."""
+    """Returns the lock for the intentions of a destination, in all its spellings."""
     return context.exclusively(("intentions", go_lower(destination)))
 
 
 def has_rows(context: ServerContext, entry: c.ConfigEntry) -> bool:
-    """Returns True if writing or deleting this entry of any kind also replaces rows."""
+    """Returns True for a `service-intentions` entry whose destination has rows, which a write replaces."""
     return entry.KIND == c.SERVICE_INTENTIONS and bool(context.store.tables.rows_to(entry.name))
 
 
 def require_replacement(context: ServerContext, request: ConfigEntryRequest) -> ConfigEntryRequest:
     """Returns the request. Raises `RequestError` if it replaces rows beside an older server of ours.
 
-    As the primary's leader, that server would keep the rows. As a secondary's, it would mix both policies.
+    If that server led the primary, it would keep the rows. In a secondary, it would mix both policies.
     """
     if has_rows(context, request.entry):
         consequence = "cannot replace the intentions of `intention create` atomically"
@@ -88,9 +88,10 @@ async def replace_policy(context: ServerContext, request: ConfigEntryRequest) ->
 async def change_source(
     context: ServerContext, old: ixn.Intention, new: ixn.Intention | None
 ) -> None:
-    """Replaces the source with the services of `old`, which need not exist. Raises `ProconsulError`.
+    """Writes `new` in place of the source for `old`, which need not exist. Raises `ProconsulError`.
 
-    None deletes it, unless `old` is a row that another source hides. The entry ends with its last source.
+    If `new` is None, it deletes `old`. If that is a hidden row, the source that hides it stays. The entry is
+    deleted with its last source.
     """
     name = old.destination_name
     added = []

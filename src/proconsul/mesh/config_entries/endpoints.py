@@ -113,7 +113,7 @@ class ConfigEntries:
             return await self._commit(self.refuse_unreadable(request))
 
     async def _commit(self, request: ce.ConfigEntryRequest) -> bool:
-        """Returns True if an entry was written. The state compares only the versions of stored entries."""
+        """Returns True if an entry was written. The FSM's check-and-set ignores rows, so it runs here."""
         context = self._context
         entry = request.entry
         if not has_rows(context, entry):

@@ -19,7 +19,7 @@ from xds.type.matcher.v3.string_pb2 import StringMatcher
 from proconsul.mesh.envoy.resources import pack
 
 IDENTITY_FILTER = "proconsul.single_identity"
-"""No extension may precede it. It lacks the usual name of RBAC, by which users mean the intentions."""
+"""No extension may precede it. Extensions find the intentions by the name of RBAC, so it has its own."""
 
 _Predicate = Matcher.MatcherList.Predicate
 
@@ -27,7 +27,7 @@ _Predicate = Matcher.MatcherList.Predicate
 def identity_filter(identity: str) -> Filter:
     """Returns the filter. `identity` is a regular expression for the only URI, and must match no comma.
 
-    Honest certificates may have host names and a subject. Without a slash, those pass for no SPIFFE ID.
+    Honest certificates may have host names and a subject. Without a slash, neither can be a SPIFFE ID.
     """
     only_uri = StringMatcher(safe_regex={"google_re2": {}, "regex": identity})
     slash = StringMatcher(contains="/")

@@ -61,7 +61,7 @@ def _derived_row(
 
 
 def _cluster_row(record: Membership, token: ACLToken) -> ListedToken | None:
-    """Returns the row for an operator's replacement of a cluster's token, so that it ends in the same way."""
+    """Returns the row for an operator's replacement of a cluster's token, so that it can be revoked, too."""
     name = token.description.removeprefix(cluster_tokens.DESCRIPTION_PREFIX)
     if token.local or name in ("", token.description) or not record.members(name):
         return None

@@ -70,7 +70,7 @@ class ScheduleState(Struct, frozen=True):
 SCHEDULE_STATE = Record("scheduled-snapshots", ScheduleState, is_portable=True)
 """It is portable, because backups matter most during a migration from Consul."""
 PROTECTION = Record("snapshot-protection", SnapshotProtection, is_portable=True)
-"""It is a record of its own, because a new field of the other one could not be written beside Consul."""
+"""It is separate, because a new field of `SCHEDULE_STATE` could not be written beside Consul."""
 
 
 class ScheduledSnapshots:

@@ -127,7 +127,7 @@ async def test_withdrawals_displace_only_older_withdrawals(monkeypatch: pytest.M
     assert [is_refused(leader, leaf) for leaf in leaves] == [True, False, False, True, True]
 
 
-def test_a_branchs_grants_keep_no_revocation_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_branchs_grants_do_not_block_a_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(branch_rows, "SCOPED_ROWS_MAX", 1)
     full = record(BRANCH, TILL, Grant(f"dc2@0:{TILL.enrolment_id}", "web", 2))
     offered = Membership.of(revocation(TILL), Grant(TILL.enrolment_id, "api", 2))

@@ -36,16 +36,16 @@ def machine_marker(holder: str, enrolment_id: str) -> str:
     return f"{_tag(f'{holder}/{enrolment_id}')}@{holder_domain(holder)}"
 
 
-def grant_marker(machine: str, service: str, term: int) -> str:
+def grant_marker(machine: str, service: str, withdrawals: int) -> str:
     """Returns the address by which a leaf names one service on the machine with the marker `machine`.
 
-    `term` counts the earlier withdrawals of that name, so a new grant revives no leaf.
+    `withdrawals` counts the earlier withdrawals of that name, so a new grant revives no leaf.
     """
-    return machine.replace("@", f"{_tag(f'{service}/{term}')[:_GRANT_DIGITS]}@")
+    return machine.replace("@", f"{_tag(f'{service}/{withdrawals}')[:_GRANT_DIGITS]}@")
 
 
 def role_marker(machine: str, role: str) -> str:
-    """Returns the `grant_marker` for the token of a role. No service has a negative term."""
+    """Returns the `grant_marker` for the token of a role. The count -1 sets it apart from any service."""
     return grant_marker(machine, role, -1)
 
 
@@ -61,7 +61,7 @@ def marked_serial(marker: str, counter: int) -> int:
 
 
 def serial_tags(serial: str) -> tuple[str, ...]:
-    """Returns how the markers of the machine and of its grant begin, if a serial number (hex) has any."""
+    """Returns the prefixes of the machine's and the grant's marker in a serial number (hex), or ()."""
     digits = serial.replace(":", "").lower().lstrip("0")[:-_COUNTER_DIGITS]
     if not _GRANT_DIGITS < len(digits) <= _TAG_DIGITS + _GRANT_DIGITS:
         return ()

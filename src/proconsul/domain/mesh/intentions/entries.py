@@ -158,7 +158,7 @@ def whole_entry(
 ) -> ServiceIntentionsConfigEntry | None:
     """Returns both forms of one destination as an entry with the same decisions, or None if it has none.
 
-    Rows of another spelling are left out. Of equal precedence, the oldest source is first, as in Consul.
+    Rows of another spelling are left out. As in Consul, sources of equal precedence are sorted by age.
     """
     if not rows:
         return stored

@@ -147,8 +147,8 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
         yield Exposure(f"The gossip key of {name}. Run this there.", ("proconsul keyring -rotate",))
     if cluster_tokens.held_by(context.membership.current, machine):
         yield Exposure(
-            f"The token that the servers of {name} chose at their enrolment, which is revoked with it. They"
-            " do not need it, but the Helm chart does: put a new one into its Secret as replicationToken.",
+            f"The token that the servers of {name} chose at their enrolment. It is revoked with this server."
+            " Only the Helm chart needs it: put a new one into its Secret as replicationToken.",
             (
                 f"proconsul acl token create -description '{cluster_tokens.DESCRIPTION_PREFIX}{name}'"
                 " -policy-name proconsul-replication -policy-name proconsul-kubernetes",
