@@ -171,9 +171,9 @@ class IntentionChange(NamedTuple):
 
 
 def is_own_intention(intention: Intention) -> bool:
-    """Returns True for an intention as `IntentionChange` creates it."""
+    """Returns True for an intention as `IntentionChange` creates it. Metadata may be that of its entry."""
     fields = (intention.source_name, intention.action, intention.description)
-    is_plain = not (intention.source_peer or intention.source_datacenter or intention.meta)
+    is_plain = not (intention.source_peer or intention.source_datacenter)
     return is_plain and fields == (EDGE_SERVICE, "allow", AUTHOR)
 
 

@@ -210,6 +210,15 @@ def test_the_entries_of_an_operator_are_neither_changed_nor_deleted(operator: Op
     assert "route" not in renewal
 
 
+def test_unpublishing_closes_a_service_whose_intentions_have_metadata(operator: Operator) -> None:
+    denial = {"Name": "api", "Action": "deny"}
+    operator.write("service-intentions", "web", Sources=[denial], Meta={"team": "shop"})
+    operator.run(f"publish web -host a.test {operator.files('a.test')}")
+    assert "edge>web" in operator.entries()
+    operator.run("unpublish web")
+    assert operator.entries() & {"edge>web", "api>web"} == {"api>web"}
+
+
 def test_a_concurrent_edit_stops_the_plan(operator: Operator) -> None:
     operator.run(f"publish web -host a.test {operator.files('a.test')}")
     writes, _ = plan_withdrawal("web", (), "", StoredEntries(operator.client))
