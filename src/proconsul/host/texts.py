@@ -20,6 +20,7 @@ GATEWAY_USER = "proconsul-gateway"
 AGENT_FILE = "agent.hcl"
 SECRETS_FILE = "secrets.hcl"
 FIRST_START_FILE = "first-start.hcl"
+ENCRYPT_TO_FILE = "snapshot-encrypt-to.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
 EDGE_TOKEN_FILE = "tokens/edge"
 RECOVERY_TOKEN_FILE = "tokens/recovery"
@@ -176,6 +177,17 @@ def snapshots_config(directory: str) -> str:
     return f"""
 # The leader saves a snapshot every hour. Copy them off this machine, or set aws_storage in local.hcl.
 snapshot_agent {{{storage}}}
+"""
+
+
+def encrypt_to_config(public_keys: Sequence[str]) -> str:
+    """Returns the setting by which a rebuilt server keeps encrypting its snapshots."""
+    return f"""\
+# Written by proconsul setup -from-snapshot, with the public keys of -decrypt-with. You may edit or delete it.
+# Keys in other files are added to these. Scheduled snapshots are on while this block exists.
+snapshot_agent {{
+  snapshot {{ encrypt_to = {_hcl(public_keys)} }}
+}}
 """
 
 

@@ -99,15 +99,22 @@ class AgeIdentities:
         """Parses a file of `age-keygen` with one or more keys, or an SSH key. Raises `AgeError`."""
         import pyrage
 
+        self._ssh_key = text.encode() if text.startswith(_PEM) else None
         try:
-            if text.startswith(_PEM):
-                self._keys = [pyrage.ssh.Identity.from_buffer(text.encode())]
+            if self._ssh_key:
+                self._keys = [pyrage.ssh.Identity.from_buffer(self._ssh_key)]
             else:
                 self._keys = list(map(pyrage.x25519.Identity.from_str, key_lines(text)))
         except pyrage.IdentityError:
             self._keys = []
         if not self._keys:
             raise AgeError("expected a private X25519 or SSH key without a passphrase")
+
+    def public_keys(self) -> list[str]:
+        """Returns the public key of each private one, as `AgeRecipients` takes it. Raises `AgeError`."""
+        if self._ssh_key:
+            return [_ssh_public_key(self._ssh_key)]
+        return [str(key.to_public()) for key in self._keys]
 
     def decrypt(self, source: IO[bytes]) -> bytes:
         """Returns the content once all of it is authenticated. Raises `AgeError` and `OSError`."""
@@ -117,3 +124,17 @@ class AgeIdentities:
             return bytes(pyrage.decrypt(source.read(), self._keys))
         except pyrage.DecryptError as error:
             raise AgeError(f"the key is wrong, or the file is damaged ({error})") from None
+
+
+def _ssh_public_key(private_key: bytes) -> str:
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import serialization
+
+    is_openssh = private_key.startswith(f"{_PEM}OPENSSH ".encode())
+    load = serialization.load_ssh_private_key if is_openssh else serialization.load_pem_private_key
+    try:
+        key = load(private_key, None).public_key()
+        line = key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise AgeError("cannot derive the public key of the SSH key") from None
+    return line.decode()

@@ -96,10 +96,6 @@ def _print_next_steps(result: SetupResult) -> None:
             " at it.\nThen, with the management token:\n\n"
             "    proconsul services publish SERVICE -host NAME"
         )
-    if spec.snapshot_identities and SNAPSHOTS not in spec.declined:
-        out(
-            "==> New snapshots are encrypted only if snapshot_agent.snapshot.encrypt_to is set here"
-        )
     if spec.snapshot:
         out(
             f"\n{spec.machine.name} has the state of the snapshot. Start the other machines of"

@@ -25,6 +25,7 @@ from proconsul.host.changes.actions import (
     CreateUsers,
     DeleteFile,
     ShareGatewayToken,
+    WriteFile,
 )
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StopUnit
@@ -51,7 +52,7 @@ from proconsul.host.setup.file_actions import (
     WriteSettings,
 )
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
 from proconsul.host.setup.upgrade import plan_separate_users
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
@@ -107,6 +108,7 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
     if SERVER in desired.roles:
         yield WriteSecret(desired, SecretFile.MANAGEMENT_TOKEN)
     yield from _write_secrets(installed, desired, keeps_key=keeps_key, is_founder=is_founder)
+    yield from _keep_snapshots_encrypted(installed, desired)
     yield WriteSettings(desired)
     if desired.snapshot:  # It comes last, since a server with state is not set up again.
         if desired.data / RAFT_DIRECTORY in installed.paths:
@@ -119,6 +121,25 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
     for name in installed.system.services if installed.system and not keeps_key else ():
         yield Announce(
             f"Warning: the token of {name} has ended with the old key. Run `proconsul services add {name}`"
+        )
+
+
+def _keep_snapshots_encrypted(
+    installed: MachineState, desired: MachineSpec
+) -> Iterator[HostAction]:
+    """Plans `encrypt_to` for a server from an encrypted snapshot, which would save a plain one at its start.
+
+    The keys come from the operator, because anybody with a public key can forge a snapshot.
+    """
+    own_schedule = installed.preview.snapshot_agent
+    saves_snapshots = own_schedule.enabled or SNAPSHOTS not in desired.declined
+    if desired.snapshot_identities and saves_snapshots and not own_schedule.encrypt_to:
+        path = desired.config / texts.ENCRYPT_TO_FILE
+        text = texts.encrypt_to_config(desired.snapshot_identities.public_keys())
+        yield WriteFile(path, text, desired.config_mode)
+        yield Announce(
+            "New snapshots are encrypted to the key of -decrypt-with. Add your other public keys to"
+            f" {path}, and copy it to each new server"
         )
 
 
@@ -170,6 +191,8 @@ def _converge(
     yield Announce(
         f"{saved.node} is now {describe_roles(desired.roles)} at {desired.machine.address}"
     )
+    if SNAPSHOTS in desired.declined and installed.preview.snapshot_agent.enabled:
+        yield Announce(f"Snapshots stay on while a file in {desired.config} has snapshot_agent")
     if not (installed.system and installed.system.unit_files.runs_systemd):
         yield Announce("Stop its agent and its gateway, if they still run with the old settings")
 

@@ -11,8 +11,11 @@ from unittest.mock import AsyncMock
 
 import pyrage
 import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
 from proconsul.cli.main import main
+from proconsul.config.load import load_config
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, GossipKeys
@@ -24,6 +27,7 @@ from proconsul.host.setup.saved_state import SavedState
 from proconsul.host.setup.survivors import Search, Survivor, SurvivorRoute
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.runtime import atomic_file
+from proconsul.runtime.age import AgeIdentities, AgeRecipients
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.fsm import Fsm
 from proconsul.state.snapshot import dump
@@ -33,6 +37,7 @@ from tests.support.enrolment_support import GOSSIP_KEY, ROOT, Cluster, started_p
 
 ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 INDEX = 1000
+OTHER_KEY = "age1px0x4afkr97hmk6nc7qaa0f6hxrepyq26rafd0zr9gmcynra75asg5u8ky"
 ATTACK = "provider=k8s kubeconfig=/x"
 SURVIVOR = ListedMachine("dc2", "t1", "key", "enrolment", ("server",))
 
@@ -146,3 +151,56 @@ async def test_an_encrypted_snapshot_needs_its_key_which_is_not_stored(
     written = b"".join(path.read_bytes() for path in machine.rglob("*") if path.is_file())
     assert ROOT.encode() in written
     assert PRIVATE_KEY.encode() not in written
+
+
+@pytest.mark.parametrize(
+    ("saves", "own_settings", "expected"),
+    [
+        (True, "", (PUBLIC_KEY,)),
+        (True, f'snapshot_agent {{ snapshot {{ encrypt_to = ["{OTHER_KEY}"] }} }}', (OTHER_KEY,)),
+        (False, "snapshot_agent {}", (PUBLIC_KEY,)),
+        (False, "", ()),
+    ],
+    ids=["default", "own key", "own schedule", "no schedule"],
+)
+async def test_a_server_from_an_encrypted_snapshot_schedules_no_plain_ones(
+    cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    saves: bool,
+    own_settings: str,
+    expected: tuple[str, ...],
+) -> None:
+    await cluster.invite()
+    snapshot = tmp_path / "last.snap.age"
+    key = tmp_path / "operator.key"
+    config = tmp_path / "new/config"
+    save(cluster, snapshot, {})
+    recipient = pyrage.x25519.Recipient.from_str(PUBLIC_KEY)
+    snapshot.write_bytes(pyrage.encrypt(snapshot.read_bytes(), [recipient]))
+    key.write_text(PRIVATE_KEY)
+    atomic_file.write(config / "local.hcl", f'client_addr = "{ADDRESS}"\n{own_settings}')
+    monkeypatch.setattr(Search, "ask", AsyncMock(return_value=[]))
+    setup = ["setup", f"-dir={config.parent}", "-node=new", f"-address={ADDRESS}"]
+    flags = [f"-from-snapshot={snapshot}", f"-decrypt-with={key}", f"-snapshots={saves}", "-force"]
+
+    for command in ([*setup, *flags], setup):
+        assert await asyncio.to_thread(main, command) == 0
+        schedule = load_config([f"-config-dir={config}"], to_run_here=False).config.snapshot_agent
+        assert schedule.encrypt_to == expected
+        assert schedule.enabled == bool(expected)
+
+
+def test_an_ssh_key_decrypts_the_snapshots_of_its_derived_public_key() -> None:
+    for key, key_format in (
+        (ed25519.Ed25519PrivateKey.generate(), serialization.PrivateFormat.OpenSSH),
+        (rsa.generate_private_key(65537, 2048), serialization.PrivateFormat.TraditionalOpenSSL),
+    ):
+        pem = key.private_bytes(
+            serialization.Encoding.PEM, key_format, serialization.NoEncryption()
+        )
+        identities = AgeIdentities(pem.decode())
+        encrypted = io.BytesIO()
+        AgeRecipients(identities.public_keys()).encrypt(io.BytesIO(b"state"), encrypted)
+        assert identities.decrypt(io.BytesIO(encrypted.getvalue())) == b"state"
