@@ -162,9 +162,10 @@ def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
             finding or machine.found(causes.NO_SNAPSHOT, "none yet"),
         )
     age = format_duration(report.age_seconds or 0)
+    directory = report.last.location.rpartition("/")[0]
     return StatusRow(
         "Snapshot",
-        f"{age} ago, in {report.location} on {report.last.node}{reason}",
+        f"{age} ago, in {directory} on {report.last.node}{reason}",
         finding,
         is_tolerated=finding is not None and finding.cause is UNENCRYPTED,
     )
