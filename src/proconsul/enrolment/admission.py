@@ -32,8 +32,8 @@ def check_trust(record: Membership, request: InviteRequest, site: Site) -> None:
     has_branches = any(map(roles.is_branch, roles.confined or ()))
     if has_branches or request.outbound_only or request.often_offline:
         raise TrustRequiredError(
-            f"there is no datacenter {name}.{suggest_names(record, name)} To add it, give -branch if it"
-            " must be able to harm only itself, or -full to trust it with the whole federation,"
+            f"there is no datacenter {name}.{suggest_names(record, name)} To add {name}, give -branch"
+            " if it must be able to harm only itself, or -full to trust it with the whole federation,"
             " including the management token. In the HTTP API, set Branch or Full"
         )
 
