@@ -101,3 +101,21 @@ def test_an_entry_replaces_the_intentions_of_a_branch_that_was_away(federation: 
     _write(federation, entry | {"Name": "db", "Sources": [{"Name": "new", "Action": "allow"}]})
     federation.heal()
     federation.until(lambda: sources() == {"new"})
+
+
+@starts_from(hub_and_branch)
+def test_the_sources_of_branches_and_peers_leave_other_intentions_their_ids(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    body = {"SourceName": "web", "DestinationName": "db", "Action": "allow"}
+    created = s1.http("POST", "/v1/connect/intentions", body).json()
+    path = f"/v1/connect/intentions/{created['ID']}"
+    for source in ("dc:dc2/web", "peer:shop/web"):
+        for verb in ("create", "create -replace -deny", "delete"):
+            s1.run(f"intention {verb} {source} db")
+            assert s1.get(path)["Action"] == "allow"
+    federation.until(lambda: federation["t1"].http("GET", path))
+    s1.run("intention create dc:dc2/web db")
+    assert s1.http("DELETE", path)
+    assert not s1.get("/v1/connect/intentions/check?source=web&destination=db")["Allowed"]

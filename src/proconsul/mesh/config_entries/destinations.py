@@ -60,6 +60,34 @@ def require_replacement(context: ServerContext, request: ConfigEntryRequest) -> 
     return request
 
 
+def with_kept_ids(
+    context: ServerContext, given: c.ServiceIntentionsConfigEntry
+) -> c.ServiceIntentionsConfigEntry:
+    """Returns the normalised entry. Beside a peer or a datacenter, local sources can keep their IDs.
+
+    Only a write of the entry can change the source of a peer or a datacenter. If that ended the other IDs,
+    Terraform would take its intentions for deleted, and would leave them in effect at `destroy`.
+    """
+    stored = _whole(context, given.name).sources or ()
+    is_local = all(source.is_local for source in (*stored, *(given.sources or ())))
+    # Consul gets a datacenter's denial as a local source without an ID, and would stop if the ID returned.
+    if is_local or context.store.intentions.is_migrated:
+        return given.normalize()
+    known = {(old.name, old.legacy_id): old for old in stored if old.legacy_id}
+
+    def identified(source: c.SourceIntention) -> c.SourceIntention:
+        old = known.get((source.name, source.legacy_id))
+        if old is None or source.permissions or not source.is_local:
+            return source.without_id()
+        return replace(
+            source,
+            raw_legacy_create_time=old.raw_legacy_create_time,
+            raw_legacy_update_time=old.raw_legacy_update_time,
+        )
+
+    return given.with_sources(map(identified, given.sources or ()))
+
+
 async def replace_policy(context: ServerContext, request: ConfigEntryRequest) -> None:
     """Writes or deletes an entry unconditionally, in place of all intentions of its destination.
 

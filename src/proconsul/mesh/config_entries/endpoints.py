@@ -41,6 +41,7 @@ from proconsul.mesh.config_entries.destinations import (
     has_rows,
     replace_policy,
     require_replacement,
+    with_kept_ids,
 )
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.extensions import (
@@ -79,8 +80,9 @@ class ConfigEntries:
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
-        refuse(excess_in_entry(request.entry))
-        entry = request.entry.normalize()
+        given = request.entry
+        refuse(excess_in_entry(given))
+        entry = given.normalize()
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = self._replacing(replace(request, op=op, entry=entry))
         if isinstance(entry, _COSTLY_TO_VALIDATE):
@@ -105,6 +107,8 @@ class ConfigEntries:
             if entry.kind == ACME_CERTIFICATE:
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
                 request = self._replacing(request)
+            elif isinstance(given, c.ServiceIntentionsConfigEntry):
+                request = replace(request, entry=with_kept_ids(context, given))
             elif may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile

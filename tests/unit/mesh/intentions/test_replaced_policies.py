@@ -312,3 +312,22 @@ async def test_rows_are_not_replaced_beside_an_older_server(datacenter: str) -> 
         assert server.store.intentions.stored().value == before
         await call(server, "Intention.Apply", op="delete", intention=row("old"))
         assert await call(server, "ConfigEntry.Apply", entry=from_map(ONLY_NEW))
+
+
+@pytest.mark.parametrize(
+    ("claim", "has_peer", "is_kept"),
+    [
+        ({"Name": "old"}, True, True),
+        ({"Name": "old"}, False, False),
+        ({"Name": "new"}, True, False),
+        ({"Name": "old", "Peer": "bank"}, True, False),
+    ],
+)
+def test_only_its_own_source_keeps_an_id_beside_a_peer(
+    claim: dict[str, str], has_peer: bool, is_kept: bool
+) -> None:
+    server = Server()
+    legacy_id = create(server, row("old"))
+    other = {"Name": "till", "Action": "allow", "Peer": "shop" if has_peer else ""}
+    server.write(entry(claim | {"Action": "allow", "LegacyID": legacy_id}, other))
+    assert any(source.legacy_id for source in read(server).sources) == is_kept
