@@ -98,7 +98,7 @@ class Capability(Flag):
     """Passes Envoy extensions on to the proxies (ADR 74)."""
     WHOLE_INTENTIONS = 1 << 37
     """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
-    WITHDRAWALS = 1 << 39
+    WITHDRAWALS = 1 << 38
     """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
 
     @property

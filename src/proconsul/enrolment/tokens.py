@@ -280,7 +280,8 @@ async def _reconcile_own(context: ServerContext, rows: Mapping[str, ListedToken]
 def is_obsolete(ledger: TokenLedger, token: ListedToken) -> bool:
     """Returns True if a branch's machine no longer has the role or the name for which it got a token."""
     if service := service_of(token.kind):
-        return ledger.record.grant(token.enrolment_id, service).is_withdrawn
+        grant = ledger.record.grant(token.enrolment_id, service)
+        return grant.is_withdrawn or 0 < token.grant_changes < grant.changes
     return bool(token.kind) and any(
         token.kind not in permitted_kinds(machine.roles, is_branch=True)
         for machine in ledger.owners_of(token)

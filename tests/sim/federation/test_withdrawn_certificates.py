@@ -90,6 +90,25 @@ def test_a_withdrawal_holds_on_both_sides_of_a_branchs_border(
     assert not any(calls(old))
 
 
+@starts_from(hub_and_branch)
+def test_a_branch_that_misses_a_withdrawal_and_the_next_grant_ends_the_old_token(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    web = AddedService(t1, "web")
+    federation.sleep(ENDED_S)
+    assert web.is_accepted_by(t1)
+    t1.power_off()
+    s1.run("machines withdraw dc2/t1 web")
+    s1.run("machines grant dc2/t1 web")
+    t1.power_on()
+    federation.sleep(30)
+    assert t1.http("GET", "/v1/acl/token/self", token=web.token).status == 403
+    web.deploy()
+    federation.sleep(ENDED_S)
+    assert web.is_accepted_by(t1)
+
+
 @starts_from(server_and_client)
 def test_a_withdrawal_can_keep_connections_and_an_operators_token_gets_a_new_leaf(
     federation: Federation,

@@ -89,7 +89,7 @@ class ListedMachine(Struct, frozen=True, order=True):
         return max(self, other, key=rank)
 
 
-class ListedToken(Struct, frozen=True, order=True):
+class ListedToken(Struct, frozen=True, order=True, omit_defaults=True):
     """A token that is revoked with its machine."""
 
     id: str
@@ -102,6 +102,8 @@ class ListedToken(Struct, frozen=True, order=True):
     kind: str
     """Empty for an operator's copy, whose permissions are unknown, so that it is never created again."""
     accessor_id: str
+    grant_changes: Annotated[int, Capability.WITHDRAWALS] = 0
+    """For a service in a branch: `Grant.changes` when the token was listed. 0 is unknown."""
 
     @property
     def place(self) -> tuple[str, int, str]:

@@ -92,6 +92,10 @@ def claimable_token(
         if len(ledger.rows_of(machine)) >= c.TOKENS_MAX:
             raise DomainError(f"{machine.node} has had {c.TOKENS_MAX} tokens: enrol it again")
         token = token_row(machine, held.kind, held.secret, str(uuid.uuid4()))
+        if (service := service_of(held.kind)) and ledger.record.roles.is_branch(machine.datacenter):
+            # The centre does not know this token, so its withdrawals cannot revoke it by name.
+            grant = ledger.record.grant(machine.enrolment_id, service)
+            token = replace(token, grant_changes=grant.changes)
     elif held.is_own and not token.enrolment_id and token.place == machine.place:
         # A forced promotion may have kept the token, and lost its row.
         token = token_row(machine, token.kind, held.secret, token.accessor_id)

@@ -95,6 +95,13 @@ def upgraded(state: Remote) -> Server:
     return server
 
 
+def secondary_with(servers: str) -> Any:
+    server = Secondary(beside_consul=servers == "Consul 1.8")
+    if servers == "migrated":
+        run_blocking(server.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.DELETE_ALL)))
+    return server
+
+
 def allowed(server: Any) -> set[tuple[str, str, bool]]:
     """Returns the calls that pass without a JWT, as (source, destination, the default policy allows)."""
     calls = set()
@@ -166,9 +173,7 @@ def test_a_secondary_never_allows_what_both_policies_deny(
 ) -> None:
     monkeypatch.setattr(replication, "BATCH_BYTES", 1)
     rng = Random(servers)
-    server: Any = Secondary(beside_consul=servers == "Consul 1.8")
-    if servers == "migrated":
-        run_blocking(server.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.DELETE_ALL)))
+    server = secondary_with(servers)
     seen = record_decisions(server)
     for _ in range(150):
         state = random_state(rng, jwt_share=0 if servers == "migrated" else 0.2)
@@ -254,11 +259,12 @@ def test_another_spelling_cannot_remove_a_denial(method: str) -> None:
     assert len(listed(server)) == 2
 
 
-def test_bootstrap_leaves_existing_intentions_alone(caplog: pytest.LogCaptureFixture) -> None:
+async def test_bootstrap_leaves_existing_intentions_alone(caplog: pytest.LogCaptureFixture) -> None:
     entries = tuple(from_map(ONLY_NEW | {"Name": name}).normalize() for name in ("db", "api"))
     server: Any = Secondary(is_primary=True, entries=entries)
-    commit(IntentionReplica(server), Remote([replace(row("old"), id=str(UUID(int=1)))], []))
-    run_blocking(bootstrap_config_entries(server))
+    old = replace(row("old"), id=str(UUID(int=1)))
+    await server.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.CREATE, intention=old))
+    await bootstrap_config_entries(server)
     assert {call[:2] for call in allowed(server) if not call[2]} == {("old", "db"), ("new", "api")}
     assert "service-intentions/db is skipped" in caplog.text
 
