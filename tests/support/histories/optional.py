@@ -68,6 +68,9 @@ class OptionalFeatures:
     def _found_peer(self) -> Machine:
         federation = self._federation
         federation.peers.add(PEER)
+        federation.lan_ports.add(
+            8503
+        )  # Gateways pass the peer's stream to this port of the servers.
         peer = Machine(federation, "p1", PEER, "server,gateway")
         result = peer.set_up()
         assert result, result.output
