@@ -153,7 +153,12 @@ class TokenResolver:
 
     def peek(self, secret: str) -> tuple[bool, ACLToken | None]:
         """Returns whether this agent knows whose secret it is, and that token. It may no longer be valid."""
-        is_final, token = self._source.token(secret)
+        try:
+            is_final, token = self._source.token(secret)
+        except (
+            errors.NoLeaderError
+        ):  # The state is lost, and the audit log must not fail its restore.
+            return False, None
         if is_final or (cached := self._remote.tokens.get(secret)) is None:
             return is_final, token
         return cached.value is not None, cached.value
