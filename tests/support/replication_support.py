@@ -45,6 +45,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
+from tests.support.gates import ordinary_gate
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
@@ -88,7 +89,9 @@ class Datacenter(ServerInMemory):
         serving = [*self._subsystems, self.subsystems["operator"], replication(context, self.loops)]
         table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)
         settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
-        self.forwarder = Forwarder(settings, context, table, self.metrics, self.rng)
+        self.forwarder = Forwarder(
+            settings, context, table, self.metrics, self.rng, gate=ordinary_gate(context)
+        )
         self.call_datacenter = self.forwarder.call_datacenter
         self._tasks: list[asyncio.Future[None]] = []
 

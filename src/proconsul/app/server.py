@@ -65,8 +65,8 @@ class Server:
         consensus = ConsensusParts(config, metrics, cycles, on_failure or (lambda _error: None))
         cluster = ClusterParts(consensus, cycles)
         federation = FederationParts(consensus, cluster, cycles)
-        peering = PeeringParts(consensus, cluster)
-        state = StateParts(consensus, cluster)
+        peering = PeeringParts(consensus, cluster, federation.gate)
+        state = StateParts(consensus, cluster, federation.gate)
 
         self.subsystems = subsystems(
             consensus, cluster, federation=federation, peers=peering, state=state

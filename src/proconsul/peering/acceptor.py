@@ -24,9 +24,11 @@ from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.proto import peering_pb2
 from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.rpc.gate import CallGate
 from proconsul.rpc.grpc.call import REQUEST_BYTES_MAX, GrpcCall, GrpcError, Status
 from proconsul.rpc.grpc.client import GrpcClient
 from proconsul.rpc.grpc.service import GrpcMethod, unary
+from proconsul.rpc.methods.streams import PEERING_SECRET
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
 
@@ -43,11 +45,16 @@ class Acceptor:
     """Authenticates dialers. Each server has one, but only the leader serves streams."""
 
     def __init__(
-        self, streams: PeeringStreams, leader: Callable[[], Destination | None], dialer: Dialer
+        self,
+        streams: PeeringStreams,
+        leader: Callable[[], Destination | None],
+        dialer: Dialer,
+        gate: CallGate,
     ) -> None:
         self._streams = streams
         self._leader = leader
         self._dialer = dialer
+        self._gate = gate
         self._context = streams.context
         self._peerings = streams.context.store.peerings
 
@@ -72,6 +79,7 @@ class Acceptor:
             raise self._refusal(peering, StreamFault.TOKEN_REFUSED, _WRONG_TOKEN)
         step = p.Secret(secret, str(uuid.uuid4()))
         try:
+            await self._gate.handle(PEERING_SECRET)
             command = p.SecretsRequest(peering.id, exchange=step)
             await self._context.apply(MessageType.PEERING_SECRETS_WRITE, command)
         except StateError:  # a concurrent call has used the token
@@ -124,6 +132,7 @@ class Acceptor:
             raise _unavailable()
         secrets = self._peerings.secrets(peering.id).stream or p.Secret()
         if _equal(secrets.pending_secret, hello.secret):
+            self._gate.handle_now(PEERING_SECRET)  # The row could change during a wait.
             row = replace(peering, state="", remote=_remote(hello.remote))
             promote = p.SecretsRequest(peering.id, promote=p.Secret(hello.secret))
             await self._context.apply(

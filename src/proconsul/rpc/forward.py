@@ -4,7 +4,7 @@ Follows `ForwardRPC` in agent/consul/rpc.go. While there is no leader, a call wa
 `rpc_hold_timeout`, so that an election does not cause errors. It continues as soon as there is a leader
 that has applied all earlier commits. If another leader appears, calls to the old one are given up.
 A body is forwarded unchanged, unless this server has changed the request. `rpc.routing.outcome` decides
-what may be repeated.
+what may be repeated, and `rpc.policy` what is served at all.
 
 Once the handler of a write has begun, cancelling its caller cannot leave it half done. A write that still
 waits for a leader is dropped with its caller, because it could overwrite newer ones.
@@ -13,7 +13,6 @@ waits for a leader is dropped with its caller, because it could overwrite newer 
 from __future__ import annotations
 
 import asyncio
-import math
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
@@ -26,7 +25,6 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.federation.server_names import is_server_name
 from proconsul.rpc.admission import Admission, Admit, Serve, decode_response
 from proconsul.rpc.delta import DeltaDecoder, DeltaEncoder
 from proconsul.rpc.dependencies import Dependencies, current
@@ -35,14 +33,14 @@ from proconsul.rpc.encoding import CACHE_S, Encoded, encode_response
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
 from proconsul.rpc.from_branch import rules
-from proconsul.rpc.from_branch.gate import BranchGate
+from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.from_branch.quota import BranchQuotas
+from proconsul.rpc.gate import CallGate
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import (
     BRANCH_SEPARATOR,
-    Access,
     Call,
     Endpoint,
     EndpointTable,
@@ -78,8 +76,6 @@ Interceptor: TypeAlias = Callable[
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
 """How long to wait for responses of the old leader once another one is known."""
-DEPOSED_S = 3.0
-"""For this long after it has learnt of its successor, a former leader returns writes to their senders."""
 FORWARDED_QUERIES_MAX = 16_384
 """How many blocking queries of clients may wait at other servers. By default, a server accepts 20,000 streams
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
@@ -136,8 +132,6 @@ class ForwardConfig(Struct, frozen=True):
     conns_per_client: int = Limits().rpc_max_conns_per_client
     """`limits.rpc_max_conns_per_client`, which other servers probably have, too. 0 or less is no limit."""
     blocking: BlockingLimits = BlockingLimits()
-    server_domain: str = ""
-    """The domain in the certificates of servers; empty if their names are not verified."""
 
     @property
     def queries_max(self) -> int:
@@ -161,9 +155,11 @@ class Forwarder:
         check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
         accessor: Callable[[str], str] = lambda _token: "",
         shield: WriteShield | None = None,
-        branches: BranchGate | None = None,
+        branches: BranchLimits | None = None,
         is_branch: Callable[[str], bool] = lambda _datacenter: False,
         remote_catalog: Iterable[Endpoint] = (),
+        *,
+        gate: CallGate,
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
@@ -171,16 +167,13 @@ class Forwarder:
         While this datacenter `is_branch`, the endpoints of `remote_catalog` answer for other datacenters.
         """
         self._shield = shield or WriteShield()
-        self._branches = branches or BranchGate(metrics)
+        self._branches = branches or BranchLimits(metrics)
         self._is_branch = is_branch
         self._remote_catalog = {endpoint.method: endpoint for endpoint in remote_catalog}
         self._check_write = check_write
         self._accessor = accessor
         self.interceptor: Interceptor | None = None
-        self.gate: Callable[[Method | None, PeerInfo | None], None] | None = None
-        """Raises if a call must be refused. The peer is None for a call of this process."""
-        self.hold: Callable[[str, PeerInfo], Awaitable[None] | None] = lambda _name, _peer: None
-        """Returns what a call from the network has to await before its sender can be identified."""
+        self._gate = gate
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config = config
         self._server = server
@@ -200,14 +193,12 @@ class Forwarder:
         self._in_flight: dict[Destination, set[TimeLimit]] = {}
         self._is_trying = False
         """True while `try_call` runs a handler, which would send its requests again in a task."""
-        self._deposed_until = 0.0
-        """Infinite from the time when this server leads until it knows a successor."""
 
     def leader_changed(self) -> None:
         """Call this whenever `is_leader`, `is_whole()` or `leader()` may have changed."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
-        self._note_leadership()
+        self._gate.note_leadership()
         leader = self._server.leader()
         if leader is None:
             return
@@ -217,36 +208,17 @@ class Forwarder:
                 for call in calls:
                     call.shorten(deadline)
 
-    def _note_leadership(self) -> None:
-        if self._server.is_leader:
-            self._deposed_until = math.inf
-        elif self._deposed_until == math.inf and self._server.leader() is not None:
-            self._deposed_until = asyncio.get_running_loop().time() + DEPOSED_S
-
-    def _refuse_if_deposed(self, now: float) -> None:
-        """Raises `DeposedError` if another server has just taken over from this one.
-
-        A write may have been buffered while this server was paused or cut off. If its sender has given up
-        on it, forwarding it would overwrite newer values. A sender that still waits repeats it.
-        """
-        self._note_leadership()
-        if now < self._deposed_until < math.inf:
-            raise errors.DeposedError
-
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
         """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
-        if (held := self.hold(name, peer)) is not None:
-            await held
+        if self._gate.is_starting:
+            await self._gate.identify(name, peer)
         if (quotas := self._branches.sender(name, peer)) is not None:
             return await self._dispatch_for_branch(quotas, name, body, peer)
         endpoint = self._table.find(name)
         serve = partial(self._serve_peer, endpoint, peer)
         try:
-            if self.gate is not None:
-                self.gate(endpoint.method, peer)
-            if endpoint.method.access is Access.SERVERS:
-                self._require_server(peer)
+            self._gate.receive(endpoint.method, peer)
         except ProconsulError as error:
             if self.interceptor is None:
                 raise
@@ -271,22 +243,16 @@ class Forwarder:
         method = endpoint.method
 
         def serve(request: Any, encoded: bytes) -> Awaitable[Any]:
-            if self.gate is not None:
-                self.gate(method, peer)
             return self._serve_peer(endpoint, peer, request, encoded, quotas.branch)
 
         def admit(serve: Serve) -> Awaitable[list[bytes]]:
             respond = partial(self._respond, method, quotas.branch, serve)
-            return self._branches.admit(quotas, method, body, respond)
+            check = partial(self._gate.receive, method, peer, quotas.branch)
+            return self._branches.admit(quotas, method, body, respond, check=check)
 
         if self.interceptor is not None:
             return self.interceptor(method, body, peer, admit, serve, quotas)
         return admit(serve)
-
-    def _require_server(self, peer: PeerInfo) -> None:
-        domain = self._config.server_domain
-        if domain and not any(is_server_name(name, domain) for name in peer.dns_names):
-            raise errors.PermissionDeniedError("this call needs the certificate of a server")
 
     def _serve_peer(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes, branch: str = ""
@@ -334,8 +300,7 @@ class Forwarder:
     ) -> ResponseT:
         """Reads this server's state with given permissions. Raises `NoLeaderError` instead of forwarding."""
         endpoint = self._table[method]
-        if self.gate is not None:
-            self.gate(method, None)
+        self._gate.handle_now(method)
         if not (method.is_read and self.can_serve(method, request)):
             raise errors.NoLeaderError
         request = self._prepare(endpoint, request)
@@ -463,8 +428,8 @@ class Forwarder:
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> Coroutine[Any, Any, Any]:
         """Answers on this server, with the permissions of the request's token."""
-        if self.gate is not None and source is None:
-            self.gate(endpoint.method, None)
+        if source is None and endpoint.method.is_read:  # `_route` has admitted a write
+            self._gate.handle_now(endpoint.method)
         if not endpoint.needs_token or (
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):
@@ -582,9 +547,14 @@ class Forwarder:
             changed = self._changed
             began = loop.time()
             is_ours = self.can_serve(method, request)
-            if source is not None and not method.is_read and not is_ours:
-                self._refuse_if_deposed(began)
+            if not is_ours:
+                self._gate.forward(method, is_local=source is None)
             try:
+                writes_here = is_ours and not method.is_read
+                if writes_here and (held := self._gate.hold(method, is_local=source is None)):
+                    await held
+                    give_up = 0.0
+                    continue
                 if is_ours and branch:
                     call = Call(rules.access_of(method, branch).authorizer, source, branch)
                     return await self._handle(endpoint, request, call)

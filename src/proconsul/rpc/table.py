@@ -154,6 +154,17 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """True if calls count against `limits.request_limits`."""
     needs_state: bool = True
     """False if a server responds even while its datacenter recovers from the loss of its state."""
+    is_protected: bool = False
+    """True if a replaced server refuses it, and one that may be replaced lets it wait. Exempt a write only
+    if a successor would miss nothing, or if it is needed to start a gateway or to change the leader."""
+    awaits_recovery: bool = False
+    """True if it is refused after `setup -from-snapshot`, until the other datacenters have responded."""
+    refills_state: bool = False
+    """True if the leader of a primary that has lost its state serves it to its own process."""
+    needs_listing: bool = False
+    """True if, with the managed CA, only an active machine of the membership record may call it."""
+    accepts_old_record: bool = False
+    """True for a write that other datacenters may call before this server has a current record."""
     is_routine: bool = True
     """True if the audit log records only denials, as for reads and heartbeats."""
     denies_in_response: bool = False
@@ -187,8 +198,9 @@ def write(
     owner: Owner,
     **policy: Any,
 ) -> Method[RequestT, ResponseT]:
-    """Declares a write. It is audited, and fenced if the primary owns it, unless `policy` says otherwise."""
-    policy = {"is_fenced": owner is Owner.PRIMARY, "is_routine": False, **policy}
+    """Declares a write. By default it is audited and protected, and fenced if the primary owns it."""
+    is_fenced = policy.setdefault("is_fenced", owner is Owner.PRIMARY)
+    policy = {"awaits_recovery": is_fenced, "is_protected": True, "is_routine": False, **policy}
     return Method(
         name, request, response, route, is_read=False, owner=owner, is_synchronous=False, **policy
     )

@@ -15,6 +15,8 @@ from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.client import insecure
 from proconsul.rpc.forward import Forwarder
+from proconsul.rpc.gate import CallGate
+from proconsul.rpc.methods.streams import STREAM
 from proconsul.rpc.server.admitted_peers import BranchOf
 from proconsul.rpc.server.enrolment import serve_enrolment
 from proconsul.rpc.server.listener import (
@@ -51,6 +53,7 @@ class ServerPort:
         own: LoopThread,
         tls: TlsContexts | None,
         forwarder: Forwarder,
+        gate: CallGate,
         reads: ConditionalReads,
         raft: RaftNode,
         snapshots: Snapshots,
@@ -67,6 +70,7 @@ class ServerPort:
         self._own = own
         self._metrics = context.metrics
         self._forwarder = forwarder
+        self._gate = gate
         self._branch_of = context.membership.branch_of
         self._feature_methods = feature_methods
         self._grpc_parts = context, routes, publisher, forwarder.dispatch
@@ -142,10 +146,9 @@ class ServerPort:
 
     async def _passes_gate(self, stream: PushStream) -> bool:
         try:
-            if (held := self._forwarder.hold("", stream.peer)) is not None:
-                await held
-            if self._forwarder.gate is not None:
-                self._forwarder.gate(None, stream.peer)
+            if self._gate.is_starting:
+                await self._gate.identify(STREAM.name, stream.peer)
+            self._gate.receive(STREAM, stream.peer, self._branch_of(stream.peer))
         except (NoLeaderError, PermissionDeniedError):
             stream.abort()
             return False

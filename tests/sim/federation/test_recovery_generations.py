@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
@@ -112,8 +113,13 @@ def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
     for server in old:
         server.power_on()
     federation.sleep(2)
+
+    async def reconnect() -> None:
+        await asyncio.sleep(7)
+        federation.network.cuts -= {(server, s1) for server in old}
+
+    _ = s1.spawn(reconnect())
     assert not old[0].http("PUT", "/v1/kv/lost", b"1")
-    federation.network.cuts -= {(server, s1) for server in old}
     federation.until(lambda: all(map(has_set_aside, old)), 60)
 
 

@@ -30,6 +30,7 @@ from proconsul.runtime import scheduler as scheduler_module
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
+from tests.support.gates import ordinary_gate
 from tests.unit.rpc.forward_support import (
     PEER,
     RESPONSE,
@@ -48,7 +49,9 @@ async def test_invented_tokens_share_the_time_of_callers_without_a_token() -> No
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get, needs_token=False)])
     server = FakeServer(is_leader=True, permissions={"real": EVERYTHING})
     config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    forwarder = Forwarder(
+        config, server, table, Metrics(), random.Random(0), gate=ordinary_gate(server)
+    )
     for token in ("real", "invented"):
         await forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER)
     assert clients == [("192.0.2.1", "real"), ANONYMOUS]
@@ -69,7 +72,14 @@ def _waiting_forwarder(
 
     table = EndpointTable([Endpoint(methods.HEALTH_SERVICE_NODES, Cost.ROWS, wait)])
     config = ForwardConfig("dc1", "dc1", acls=acls)
-    return Forwarder(config, FakeServer(is_leader=True), table, Metrics(), random.Random(0))
+    return Forwarder(
+        config,
+        FakeServer(is_leader=True),
+        table,
+        Metrics(),
+        random.Random(0),
+        gate=ordinary_gate(FakeServer(is_leader=True)),
+    )
 
 
 async def _start_calls(
@@ -156,7 +166,9 @@ async def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list
     server.resolve_token_later = permissions  # type: ignore[method-assign]
     table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, _never)])
     config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
+    forwarder = Forwarder(
+        config, server, table, Metrics(), random.Random(0), gate=ordinary_gate(server)
+    )
     for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
         body = encode({"Ops": ops, "Token": token})  # these are not operations
         with pytest.raises(error):
@@ -176,6 +188,13 @@ async def test_a_write_whose_response_cannot_be_encoded_now_has_an_unknown_outco
     monkeypatch.setattr(scheduler_module, "WAITING_MAX", 0)
     table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, long_response)])
     server = FakeServer(is_leader=True)
-    forwarder = Forwarder(ForwardConfig("dc1", "dc1"), server, table, Metrics(), random.Random(0))
+    forwarder = Forwarder(
+        ForwardConfig("dc1", "dc1"),
+        server,
+        table,
+        Metrics(),
+        random.Random(0),
+        gate=ordinary_gate(server),
+    )
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):
         await forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER)

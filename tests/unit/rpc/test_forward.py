@@ -32,6 +32,7 @@ from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from tests.support.gates import ordinary_gate
 from tests.support.waiting import until
 from tests.unit.rpc.forward_support import (
     HERE,
@@ -520,7 +521,12 @@ async def test_permissions_that_changed_while_a_query_waited_count() -> None:
 
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get)])
     forwarder = Forwarder(
-        ForwardConfig("dc1", "dc1", 0.1), server, table, Metrics(), random.Random(0)
+        ForwardConfig("dc1", "dc1", 0.1),
+        server,
+        table,
+        Metrics(),
+        random.Random(0),
+        gate=ordinary_gate(server),
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
     assert await forwarder.call(methods.KVS_GET, request) == RESPONSE
@@ -543,7 +549,14 @@ async def test_other_errors_may_precede_that_of_an_unknown_token() -> None:
 
     endpoint = Endpoint(methods.KVS_GET, Cost.POINT, get, token_last=True)
     config = ForwardConfig("dc1", "dc1", 0.1)
-    forwarder = Forwarder(config, server, EndpointTable([endpoint]), Metrics(), random.Random(0))
+    forwarder = Forwarder(
+        config,
+        server,
+        EndpointTable([endpoint]),
+        Metrics(),
+        random.Random(0),
+        gate=ordinary_gate(server),
+    )
     for key, error in (
         ("", "Must provide key"),
         ("a", "ACL not found"),

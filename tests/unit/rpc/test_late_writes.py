@@ -10,7 +10,9 @@ from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
-from proconsul.rpc.forward import DEPOSED_S
+from proconsul.rpc.gate import DEPOSED_S, CallGate
+from proconsul.rpc.policy import ServerCondition
+from tests.support.gates import GivenFacts
 from tests.unit.rpc.forward_support import (
     HERE,
     LOCAL_WRITE,
@@ -51,3 +53,25 @@ async def test_the_sender_repeats_a_returned_write(write: object) -> None:
         outcomes=[remote_error(errors.DeposedError.MESSAGE), encode(True)],
     )
     assert await new_forwarder(server).call(methods.KVS_APPLY, write) is True
+
+
+@pytest.mark.parametrize("replacement", ["", "it was replaced"])
+async def test_a_write_from_before_the_election_waits_for_news_of_a_successor(
+    replacement: str,
+) -> None:
+    server = FakeServer()
+    facts = GivenFacts()
+    forwarder = new_forwarder(server, hold_s=7.0, gate=CallGate(facts, server, 7.0))
+    writes = [
+        asyncio.ensure_future(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER)),
+        asyncio.ensure_future(forwarder.call(methods.KVS_APPLY, LOCAL_WRITE)),
+    ]
+    await asyncio.sleep(1)
+    server.is_leader = True
+    facts.state = ServerCondition(may_be_replaced=True)
+    await asyncio.sleep(14)
+    assert not any(write.done() for write in writes)
+    facts.state = ServerCondition(replacement=replacement)
+    await asyncio.wait(writes)
+    for write in writes:
+        assert isinstance(write.exception(), errors.NoLeaderError if replacement else type(None))

@@ -9,7 +9,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
-from proconsul.rpc.from_branch.gate import BranchGate
+from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort
@@ -25,7 +25,7 @@ def create_forwarder(
     """Returns the receiver of all RPCs of a server."""
     config = context.config
     identity = config.identity
-    forwarder = Forwarder(
+    return Forwarder(
         config=ForwardConfig(
             datacenter=identity.datacenter,
             primary_datacenter=identity.primary_datacenter,
@@ -33,7 +33,6 @@ def create_forwarder(
             acls=config.acl.enabled,
             conns_per_client=config.limits.rpc_max_conns_per_client,
             blocking=context.blocking_limits,
-            server_domain=identity.domain.rstrip(".") if config.verifies_calling_servers else "",
         ),
         server=cluster.routes,
         table=EndpointTable(
@@ -47,17 +46,15 @@ def create_forwarder(
         check_write=cluster.routes.check_write,
         accessor=cluster.acl.accessor,
         shield=context.shield,
-        branches=BranchGate(
+        branches=BranchLimits(
             context.metrics,
             server_name(identity.datacenter, identity.domain),
             context.membership.branch_of,
         ),
         is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
+        gate=federation.gate,
     )
-    forwarder.gate = federation.recovery_gate.check if config.agent_ca.enabled else None
-    forwarder.hold = federation.startup_gate.hold
-    return forwarder
 
 
 def create_port(
@@ -83,6 +80,7 @@ def create_port(
         own=consensus.protocols,
         tls=consensus.tls,
         forwarder=forwarder,
+        gate=federation.gate,
         reads=reads,
         raft=consensus.raft,
         snapshots=state.snapshots,

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.cycles import Cycles
+from proconsul.federation.membership.condition import ConditionObserver
 from proconsul.federation.membership.exchange import MembershipExchange
-from proconsul.federation.membership.recovery import RecoveryGate
+from proconsul.federation.membership.recovery import SnapshotRecovery
 from proconsul.federation.membership.restore import amendment
-from proconsul.federation.membership.startup import StartupGate
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.history.recorder import Recorder
@@ -24,6 +24,7 @@ from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.streams import PeeringStreams
 from proconsul.peering.tracker import StreamTracker
+from proconsul.rpc.gate import CallGate
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.integrity.comparison import ReplicaComparison
@@ -71,20 +72,24 @@ class FederationParts:
             unresponsive=self.recorder.silent,
             last_seen=self.recorder.last_seen,
         )
-        self.recovery_gate = RecoveryGate(
-            context, consensus.raft, gossip.lan, self.membership_exchange
+        self.recovery = SnapshotRecovery(context, gossip.lan, self.membership_exchange)
+        self.condition = ConditionObserver(
+            context,
+            raft=consensus.raft,
+            has_caught_up=cluster.routes.heard_from_leader,
+            exchanged=self.membership_exchange.exchanged_at,
         )
-        self.startup_gate = StartupGate(
-            context, cluster.routes.heard_from_leader, self.membership_exchange.exchanged_at
-        )
+        hold_s = context.config.performance.rpc_hold_timeout_s
+        self.gate = CallGate(self.condition, cluster.routes, hold_s)
 
 
 class PeeringParts:
     """Keeps the streams to peers, and reports on them."""
 
-    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts) -> None:
+    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts, gate: CallGate) -> None:
         context = consensus.context
         self._routes = cluster.routes
+        self._gate = gate
         self._direct = consensus.direct
         self.tracker = StreamTracker()
         self.streams = PeeringStreams(context, self.tracker)
@@ -95,7 +100,7 @@ class PeeringParts:
         await load("proconsul.peering.acceptor")
         from proconsul.peering.acceptor import Acceptor
 
-        return Acceptor(self.streams, self._routes.leader, self._direct)
+        return Acceptor(self.streams, self._routes.leader, self._direct, self._gate)
 
     async def forwarded_methods(self) -> list[GrpcMethod]:
         """Returns the methods that followers forward to the leader's server port."""
@@ -105,7 +110,7 @@ class PeeringParts:
 class StateParts:
     """Streams, saves, restores and compares the replicated state."""
 
-    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts) -> None:
+    def __init__(self, consensus: ConsensusParts, cluster: ClusterParts, gate: CallGate) -> None:
         context = consensus.context
         raft = consensus.raft
         readiness = consensus.readiness
@@ -117,6 +122,7 @@ class StateParts:
             leadership=cluster.leadership,
             dialer=cluster.network.dialer,
             amendments=partial(_amendments, context),
+            gate=gate,
         )
         self.scheduled_snapshots = ScheduledSnapshots(context, raft, self.snapshots)
         self.comparison = ReplicaComparison(

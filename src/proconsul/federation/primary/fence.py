@@ -8,8 +8,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.promotion import HANDOVER, HANDOVER_S, Handover
+from proconsul.domain.federation.promotion import HANDOVER, Handover
 from proconsul.rpc.blocking import next_change
+from proconsul.rpc.gate import enforce
+from proconsul.rpc.methods.streams import SHARED_WRITE
+from proconsul.rpc.policy import CallSender, CallStage, ServerCondition, Wait
 from proconsul.rpc.table import Call, Endpoint, Routing
 
 if TYPE_CHECKING:
@@ -25,7 +28,7 @@ def open_handover(context: ServerContext) -> Handover | None:
 
 
 class WriteFence:
-    """Counts the shared writes in flight on the leader, and admits none during a handover."""
+    """Counts the shared writes in flight on the leader, so that a handover can wait for them."""
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
@@ -52,17 +55,14 @@ class WriteFence:
         context = self._context
         clock = asyncio.get_running_loop().time
         deadline = clock() + context.config.performance.rpc_hold_timeout_s
-        while (handover := open_handover(context)) or self._pause.locked():
-            if not handover:
+        while (wait := self._decide()) or self._pause.locked():
+            if not wait:
                 async with self._pause:
-                    if not open_handover(context):
+                    if not self._decide():
                         break
                 continue
-            if clock() >= deadline:
-                raise DomainError(
-                    f"nothing was written, because {handover.target} is being promoted to the primary "
-                    f"datacenter: try again, it takes at most {HANDOVER_S:g} s"
-                )
+            if wait.timeout_error and clock() >= deadline:
+                raise wait.timeout_error
             await next_change((context.store.metadata.get(HANDOVER).watch,), deadline - clock())
         self._in_flight.add(ended := asyncio.Event())
         try:
@@ -70,6 +70,12 @@ class WriteFence:
         finally:
             self._in_flight.remove(ended)
             ended.set()
+
+    def _decide(self) -> Wait | None:
+        """Asks the policy here, because no handover may begin between its decision and the count."""
+        handover = open_handover(self._context)
+        state = ServerCondition(next_primary=handover.target if handover else "")
+        return enforce(SHARED_WRITE, CallSender(is_this_process=True), state, CallStage.SHARE)
 
     async def drain(self) -> None:
         """Returns once all writes that were admitted before the call are applied, or have failed."""

@@ -1,4 +1,4 @@
-"""Admits the calls of branches on one server: it identifies the branch, and applies rules and quotas."""
+"""Identifies the branch that has sent a call, confines the request, and applies its quotas."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from proconsul.util.throttle import LogDeduplicator
 log = logging.getLogger("proconsul.rpc")
 
 
-class BranchGate:
-    """Admits the calls of branches. They have their own memory budget, and each is one client."""
+class BranchLimits:
+    """Limits the calls of branches. They have their own memory budget, and each is one client."""
 
     def __init__(
         self,
@@ -53,14 +53,21 @@ class BranchGate:
         return self._quotas.get(branch)
 
     async def admit(
-        self, quotas: BranchQuotas, method: Method, body: bytes, respond: Respond
+        self,
+        quotas: BranchQuotas,
+        method: Method,
+        body: bytes,
+        respond: Respond,
+        *,
+        check: Callable[[], None],
     ) -> list[bytes]:
-        """Returns what `respond` does with the confined request.
+        """Returns what `respond` does with the confined request. `check` raises the policy's refusal.
 
         Raises `PermissionDeniedError`, `RateExceededError`, and the errors of decoding.
         """
         branch = quotas.branch
         try:
+            check()
             size_max = rules.access_of(method, branch).request_bytes_max
             if len(body) > size_max:
                 raise rules.refusal(branch, f"send over {size_max} bytes to {method.name}")

@@ -11,7 +11,8 @@ from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, write
 
 # fmt: off
 # For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
-ACL_BOOTSTRAP_TOKENS = write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken, owner=Owner.PRIMARY)
+ACL_BOOTSTRAP_TOKENS = write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken, owner=Owner.PRIMARY,
+    refills_state=True)
 ACL_TOKEN_READ = Method("ACL.TokenRead", r.ACLTokenGetRequest, r.ACLTokenResponse, denies_in_response=True)
 ACL_TOKEN_SET = write("ACL.TokenSet", r.ACLTokenSetRequest, t.ACLToken,
     owner=Owner.PRIMARY, timer="consul.acl.token.upsert")
@@ -58,11 +59,11 @@ ACL_BINDING_RULE_DELETE = write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteR
     owner=Owner.DATACENTER, is_fenced=True, timer="consul.acl.bindingrule.delete")
 # The wait for the issuer must not delay a handover, so the handler enters the fence afterwards.
 ACL_LOGIN = write("ACL.Login", r.ACLLoginRequest, t.ACLToken,
-    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login")
+    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login", is_protected=False)
 ACL_LOGOUT = write("ACL.Logout", r.ACLLogoutRequest, bool, owner=Owner.PRIMARY, timer="consul.acl.logout")
 # Not a read, because only the leader replicates. A stale response would be wrong.
 ACL_REPLICATION_STATUS = write("ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus,
-    owner=Owner.DATACENTER, is_routine=True)
+    owner=Owner.DATACENTER, is_routine=True, is_protected=False)
 ACL_BOOTSTRAP = write("ACL.Bootstrap", o.DCSpecificRequest, ACL, owner=Owner.PRIMARY)
 ACL_APPLY = write("ACL.Apply", r.ACLRequest, str, owner=Owner.PRIMARY, timer="consul.acl.apply")
 ACL_GET = Method("ACL.Get", r.ACLSpecificRequest, r.IndexedACLs, denies_in_response=True)

@@ -23,9 +23,10 @@ from proconsul.rpc.table import (
 
 # fmt: off
 CATALOG_REGISTER = write("Catalog.Register", c.RegisterRequest, Empty,
-    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.catalog.register")
+    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.catalog.register",
+    is_protected=False)
 CATALOG_DEREGISTER = write("Catalog.Deregister", c.DeregisterRequest, Empty,
-    owner=Owner.DATACENTER, timer="consul.catalog.deregister")
+    owner=Owner.DATACENTER, timer="consul.catalog.deregister", is_protected=False)
 CATALOG_LIST_DATACENTERS = Method("Catalog.ListDatacenters",
     o.DatacentersRequest, list[str] | None, Routing.HERE, is_cacheable=True)
 CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes, is_cacheable=True,
@@ -71,7 +72,7 @@ INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.S
 INTERNAL_CATALOG_OVERVIEW = Method("Internal.CatalogOverview", o.DCSpecificRequest, dict[str, Any])
 
 COORDINATE_UPDATE = write("Coordinate.Update", co.CoordinateUpdateRequest, Empty,
-    owner=Owner.DATACENTER, is_routine=True)
+    owner=Owner.DATACENTER, is_routine=True, is_protected=False)
 COORDINATE_LIST_NODES = Method("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates)
 COORDINATE_LIST_DATACENTERS = Method("Coordinate.ListDatacenters",
     Empty | None, list[co.DatacenterMap] | None, Routing.HERE)

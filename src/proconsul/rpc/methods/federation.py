@@ -25,7 +25,8 @@ from proconsul.rpc.table import (
 # fmt: off
 # Each datacenter publishes its state again after a promotion.
 FEDERATION_STATE_APPLY = write("FederationState.Apply", f.FederationStateRequest, bool, Routing.PRIMARY,
-    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.federation_state.apply")
+    owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.federation_state.apply",
+    is_protected=False)
 FEDERATION_STATE_GET = Method("FederationState.Get", f.FederationStateQuery, f.FederationStateResponse,
     datacenter_field="target_datacenter", timer="consul.federation_state.get")
 FEDERATION_STATE_LIST = Method("FederationState.List", o.DCSpecificRequest, f.IndexedFederationStates,
@@ -51,7 +52,7 @@ STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Rout
     access=Access.SERVERS, is_rate_limited=False, needs_state=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
-    owner=Owner.DATACENTER, is_routine=True)
+    owner=Owner.DATACENTER, is_routine=True, is_protected=False)
 FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, Routing.HERE,
     branch=BranchAccess("Learns the primary, the relays, the branches and the removed datacenters."))
 FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, Routing.HERE)
@@ -64,7 +65,8 @@ FEDERATION_RELAYS = write("Federation.Relays", RelaysRequest, RelaysResponse, Ro
 FEDERATION_CONFINE = write("Federation.Confine", ConfineRequest, Confinement, Routing.PRIMARY,
     owner=Owner.PRIMARY)
 FEDERATION_OBSTACLES = Method("Federation.Obstacles", o.DCSpecificRequest, Obstacles)
-FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER)
+FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER,
+    is_protected=False)
 FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])
 FEDERATION_DISCARD_CONFLICTS = write("Federation.DiscardConflicts", o.DCSpecificRequest, bool,

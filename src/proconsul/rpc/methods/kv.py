@@ -30,4 +30,4 @@ SESSION_LIST = Method("Session.List", ss.SessionSpecificRequest, ss.IndexedSessi
 SESSION_NODE_SESSIONS = Method("Session.NodeSessions", o.NodeSpecificRequest, ss.IndexedSessions)
 # Not a read, because only the leader has the timer.
 SESSION_RENEW = write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions,
-    owner=Owner.DATACENTER, is_routine=True, timer="consul.session.renew")
+    owner=Owner.DATACENTER, is_routine=True, timer="consul.session.renew", is_protected=False)

@@ -67,9 +67,10 @@ CONNECT_CA_ANCHORS = Method("ConnectCA.Anchors", o.DCSpecificRequest, MeshAnchor
     is_public=True))
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
 CONNECT_CA_CONFIGURATION_SET = write("ConnectCA.ConfigurationSet", ca.CARequest, None, owner=Owner.PRIMARY)
-CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner=Owner.DATACENTER)
+CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner=Owner.DATACENTER,
+    is_protected=False)
 CONNECT_CA_SIGN_INTERMEDIATE = write("ConnectCA.SignIntermediate", ca.CASignRequest, str,
-    owner=Owner.DATACENTER)
+    owner=Owner.DATACENTER, is_protected=False)
 
 DISCOVERY_CHAIN_GET = Method("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse,
     timer="consul.discovery_chain.get")
@@ -93,5 +94,8 @@ INTENTION_APPLY = write("Intention.Apply", ixn.IntentionRequest, str,
     owner=Owner.PRIMARY, timer="consul.intention.apply")
 INTENTION_GET = Method("Intention.Get", mr.IntentionQueryRequest, ixn.IndexedIntentions)
 INTENTION_LIST = Method("Intention.List", o.DCSpecificRequest, ixn.IndexedIntentions)
-INTENTION_MATCH = Method("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches)
-INTENTION_CHECK = Method("Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse)
+# A sidecar accepts no calls without its intentions, and a mesh gateway needs none.
+INTENTION_MATCH = Method("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches,
+    awaits_recovery=True)
+INTENTION_CHECK = Method("Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse,
+    awaits_recovery=True)

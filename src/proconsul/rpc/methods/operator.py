@@ -90,11 +90,12 @@ OPERATOR_FOLLOW_PRIMARY = write("Operator.FollowPrimary", o.DCSpecificRequest, b
 OPERATOR_RAFT_GET_CONFIGURATION = Method("Operator.RaftGetConfiguration",
     o.DCSpecificRequest, op.RaftConfigurationResponse, is_rate_limited=False)
 OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS = write("Operator.RaftRemovePeerByAddress",
-    op.RaftRemovePeerRequest, Empty, owner=Owner.DATACENTER, is_rate_limited=False)
+    op.RaftRemovePeerRequest, Empty, owner=Owner.DATACENTER, is_rate_limited=False, is_protected=False)
 OPERATOR_RAFT_REMOVE_PEER_BY_ID = write("Operator.RaftRemovePeerByID", op.RaftRemovePeerRequest, Empty,
-    owner=Owner.DATACENTER, is_rate_limited=False)
+    owner=Owner.DATACENTER, is_rate_limited=False, is_protected=False)
 OPERATOR_TRANSFER_LEADER = write("Operator.TransferLeader",
-    op.TransferLeaderRequest, op.TransferLeaderResponse, owner=Owner.DATACENTER, is_rate_limited=False)
+    op.TransferLeaderRequest, op.TransferLeaderResponse, owner=Owner.DATACENTER, is_rate_limited=False,
+    is_protected=False)
 OPERATOR_AUTOPILOT_GET_CONFIGURATION = Method("Operator.AutopilotGetConfiguration",
     o.DCSpecificRequest, op.AutopilotConfig, is_rate_limited=False)
 OPERATOR_AUTOPILOT_SET_CONFIGURATION = write("Operator.AutopilotSetConfiguration",
@@ -107,6 +108,7 @@ OPERATOR_AUTOPILOT_STATE = Method("Operator.AutopilotState", o.DCSpecificRequest
 
 # Marked as writes, so that they are never repeated automatically.
 INTERNAL_KEYRING_OPERATION = write("Internal.KeyringOperation",
-    op.KeyringRequest, op.KeyringResponses, Routing.HERE, owner=Owner.DATACENTER)
+    op.KeyringRequest, op.KeyringResponses, Routing.HERE, owner=Owner.DATACENTER, is_protected=False)
 INTERNAL_EVENT_FIRE = write("Internal.EventFire",
-    op.EventFireRequest, op.EventFireResponse, Routing.DATACENTER, owner=Owner.DATACENTER)
+    op.EventFireRequest, op.EventFireResponse, Routing.DATACENTER, owner=Owner.DATACENTER,
+    is_protected=False)

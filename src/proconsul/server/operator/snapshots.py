@@ -34,6 +34,8 @@ from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.from_branch.rules import refusal
+from proconsul.rpc.gate import CallGate
+from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.rpc.to_branch.snapshots import save_branch
 from proconsul.runtime.scheduler import run_steps
@@ -85,8 +87,10 @@ class Snapshots:
         leadership: ServerLeadership,
         dialer: Dialer,
         amendments: Callable[[], Iterable[Amendment | None]],
+        gate: CallGate,
     ) -> None:
         """`amendments()` returns what a restore must not rewind."""
+        self._gate = gate
         self._amendments = amendments
         self._context = context
         self._raft = raft
@@ -239,6 +243,7 @@ class Snapshots:
             if meta.version > SNAPSHOT_VERSION:
                 raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
             await self._check(state, force=force)
+            await self._gate.handle(SNAPSHOT_RESTORE)
             if amendments := list(filter(None, self._amendments())):
                 index = max(meta.index, self._raft.applied_index)
                 await asyncio.to_thread(amend, state, index, *amendments)

@@ -117,6 +117,11 @@ def set_aside_if_marked(directory: Path) -> None:
             f"{directory} cannot be renamed ({error}), and must not be used, because {record.set_aside}."
             " Move its content elsewhere"
         ) from None
-    log.warning("the earlier state of this server is kept in %s: %s", target, record.set_aside)
+    log.warning(
+        "the earlier state of this server is kept in %s: %s."
+        " Writes that only this server has accepted may be lost",
+        target,
+        record.set_aside,
+    )
     directory.mkdir(mode=0o700)
     atomic_file.replace(directory / JOIN_ONLY_FILE, record.set_aside)

@@ -182,7 +182,10 @@ class Standing:
 
     async def _set_aside(self, reason: str) -> None:
         await self._restrict(_NO_VOTE)
-        remedy = "Start it again: it then sets its data aside, and fetches the current state"
+        remedy = (
+            "Start it again: it then sets its data aside, and fetches the current state."
+            f" Writes that are only in {self._directory} may be lost"
+        )
         try:
             await self.mark(reason)
         except OSError as error:

@@ -16,9 +16,11 @@ from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, Generatio
 from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.federation.membership.recovery import CONFIRM_S, RecoveryGate
+from proconsul.federation.membership.condition import CONFIRM_S, ConditionObserver
+from proconsul.federation.membership.recovery import SnapshotRecovery
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
+from proconsul.rpc.gate import CallGate
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from tests.support.listed_machines import leader_with
@@ -35,22 +37,24 @@ SUCCESSOR = Generation("dc1", "new", NEW.key_id, LINEAGE.successor("next", 2, 10
 
 
 @asynccontextmanager
-async def running_gate(server: Any, *heard: str) -> AsyncIterator[RecoveryGate]:
+async def running_gate(server: Any, *heard: str) -> AsyncIterator[CallGate]:
     """Yields the gate of a server that has exchanged the record with the datacenters `heard`."""
     raft = mock.Mock(is_leader=server.is_leader, lineage=LINEAGE, last_term=2)
     exchange = mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0))
-    gate = RecoveryGate(server, raft, mock.Mock(), exchange)
-    subsystem = gate.subsystem()
+    observer = ConditionObserver(server, raft, lambda: True, heard)
+    recovery = SnapshotRecovery(server, mock.Mock(), exchange).subsystem()
     async with TaskScope("gate") as scope:
-        for name, run in {**subsystem.loops, **subsystem.leader_routines}.items():
+        for name, run in {**observer.subsystem().loops, **recovery.leader_routines}.items():
             _ = scope.spawn(name, run())
         await asyncio.sleep(1)
-        yield gate
+        yield CallGate(observer, server, 7.0)
 
 
-def serves(gate: RecoveryGate, method: Method, node: str = "") -> bool:
+def serves(gate: CallGate, method: Method, node: str = "") -> bool:
     try:
-        gate.check(method, PeerInfo(("10.0.0.1", 1), key_id=f"key-{node}") if node else None)
+        if node:
+            gate.receive(method, PeerInfo(("10.0.0.1", 1), key_id=f"key-{node}"))
+        gate.handle_now(method)
     except (NoLeaderError, PermissionDeniedError):
         return False
     return True
@@ -88,6 +92,14 @@ async def test_a_leader_refuses_the_first_write_after_the_news_of_its_replacemen
         assert serves(gate, methods.KVS_APPLY)
         server.membership.learn(Membership.of(news))
         assert not serves(gate, methods.KVS_APPLY)
+
+
+async def test_a_primary_does_not_wait_for_the_first_datacenter_that_it_enrols() -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN)
+    async with running_gate(server) as gate:
+        assert serves(gate, methods.INVITATION_REDEEM)
+        await server.membership.commit(REMOTE)
+        assert serves(gate, methods.INTENTION_APPLY)
 
 
 async def test_only_active_machines_get_the_gossip_keys() -> None:

@@ -17,7 +17,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.forward import Forwarder
-from proconsul.rpc.from_branch.gate import BranchGate
+from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, BranchQuotas, Quota
 from proconsul.rpc.from_branch.rules import confined_request
 from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess, Call, Method
@@ -40,7 +40,7 @@ def receiver(server: FakeServer, datacenter: str = "dc1") -> Forwarder:
     def branch_of(sender: PeerInfo) -> str:
         return "shop7" if sender == peer("server.shop7") else ""
 
-    gate = BranchGate(Metrics(), f"server.{datacenter}.consul", branch_of)
+    gate = BranchLimits(Metrics(), f"server.{datacenter}.consul", branch_of)
     forwarder = new_forwarder(
         server, datacenter=datacenter, branches=gate, is_branch=lambda name: name == "shop7"
     )

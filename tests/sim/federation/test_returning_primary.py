@@ -1,0 +1,87 @@
+"""A primary's only server returns, and cannot see on its disk that it was replaced."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.sim.federation.layouts import starts_from, two_datacenters
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+DENIAL = "PUT", "/v1/connect/intentions/exact?source=web&destination=db", {"Action": "deny"}
+
+
+def replace_primary(federation: Federation) -> Machine:
+    """Powers s1 off, and returns its successor."""
+    snapshot = federation.snapshot("dc1")
+    federation["s1"].power_off()
+    federation.sleep(60)
+    new = federation.machine("dc1", "new", "server,gateway")
+    federation.rebuild(new, snapshot)
+    federation.until(lambda: new.put("/v1/kv/later", b"1"))
+    federation.sleep(5)
+    return new
+
+
+def isolate(federation: Federation, server: Machine, *others: Machine) -> None:
+    federation.cut([server], others)
+    federation.cut(others, [server])
+
+
+def start(federation: Federation, server: Machine) -> None:
+    """Returns as soon as the server leads."""
+    server.power_on()
+    for _ in range(2000):
+        if (leader := server.http("GET", "/v1/status/leader")) and leader.json():
+            return
+        federation.sleep(0.005)
+    pytest.fail("it has not become the leader")
+
+
+@pytest.mark.parametrize(
+    "write", ["denial", pytest.param("deletion", marks=pytest.mark.slow), "restore"]
+)
+@starts_from(two_datacenters)
+def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write: str) -> None:
+    old = federation["s1"]
+    accessor = old.put("/v1/acl/token", {})["AccessorID"]
+    request = {
+        "denial": DENIAL,
+        "deletion": ("DELETE", f"/v1/acl/token/{accessor}", b""),
+        "restore": ("PUT", "/v1/snapshot", Path(federation.snapshot("dc1")).read_bytes()),
+    }[write]
+    new = replace_primary(federation)
+    start(federation, old)
+    assert not old.http(*request)
+    federation.until(lambda: any(old.data.glob("raft.set-aside-*")))
+    assert new.http(*request)
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_primary_that_was_deposed_by_force_passes_a_denial_on(federation: Federation) -> None:
+    old = federation["s1"]
+    t1 = federation["t1"]
+    old.power_off()
+    federation.sleep(60)
+    t1.run("federation promote -force dc2")
+    start(federation, old)
+    federation.until(lambda: old.http(*DENIAL))
+    assert t1.get(DENIAL[1])["Action"] == "deny"
+
+
+@starts_from(two_datacenters)
+def test_a_server_that_reaches_nobody_works_and_later_names_the_data_that_may_be_lost(
+    federation: Federation, caplog: pytest.LogCaptureFixture
+) -> None:
+    old = federation["s1"]
+    isolate(federation, old, replace_primary(federation), federation["t1"])
+    start(federation, old)
+    assert old.http(*DENIAL)
+    caplog.set_level("WARNING", "proconsul")
+    federation.heal()
+    (kept,) = federation.until(lambda: list(old.data.glob("raft.set-aside-*")))
+    federation.sleep(1)
+    assert any(kept.name in line and "may be lost" in line for line in caplog.messages)

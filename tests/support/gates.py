@@ -1,0 +1,27 @@
+"""Gates for tests that have no whole server."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc.gate import CallGate
+from proconsul.rpc.policy import CallSender, CallStage, ServerCondition
+from proconsul.rpc.table import Method
+
+
+class GivenFacts:
+    """A server without the managed CA or verified names, whose condition a test may replace."""
+
+    def __init__(self, **condition: Any) -> None:
+        self.state = ServerCondition(**condition)
+
+    def condition(self) -> ServerCondition:
+        return self.state
+
+    def sender(self, method: Method, peer: PeerInfo, branch: str, stage: CallStage) -> CallSender:
+        return CallSender(is_server=True, is_listed=True, branch=branch)
+
+
+def ordinary_gate(server: Any) -> CallGate:
+    return CallGate(GivenFacts(), server, hold_s=0)
