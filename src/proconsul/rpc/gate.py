@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections.abc import Awaitable
 from typing import Protocol
@@ -16,6 +17,8 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.methods.streams import STREAM
 from proconsul.rpc.policy import CallSender, CallStage, ServerCondition, Wait, decide
 from proconsul.rpc.table import BRANCH_SEPARATOR, Method
+
+log = logging.getLogger("proconsul.rpc")
 
 POLL_S = 0.02
 DEPOSED_S = 3.0
@@ -115,6 +118,10 @@ class CallGate:
             self._deposed_until = asyncio.get_running_loop().time() + DEPOSED_S
 
     async def _wait(self, method: Method, sender: CallSender) -> None:
+        if not self._waiting_writes.locked():
+            log.info(
+                "writes wait for another datacenter to confirm that this server was not replaced"
+            )
         async with self._waiting_writes:
             while True:
                 if not enforce(method, sender, self._facts.condition(), CallStage.HANDLE):

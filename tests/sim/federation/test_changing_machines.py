@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from itertools import pairwise
@@ -225,7 +226,7 @@ def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redi
     old.power_on()
     app.power_on()
     federation.sleep(2)
-    assert "that it was not replaced" in old.try_run("kv put early yes").output
+    old.run("kv put early yes")  # It reaches nobody, and works alone after its wait.
     assert app.converge(f"-via {new.address}")
     federation.sleep(15)
     app.try_run("kv put later yes")
@@ -267,9 +268,15 @@ def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: 
     federation["s1"].power_off()
     (t1 := federation["t1"]).restart()
     federation.until(t1.is_ready, 5)
-    assert "that it was not replaced" in t1.try_run("kv put early yes").output
-    federation.sleep(8)  # The write was held for 7 s.
-    t1.run("kv put later yes")
+
+    async def write_is_held() -> bool:
+        await asyncio.sleep(9)
+        return t1.agent.core.server.context.store.kv.get("early").value is None
+
+    was_held = t1.spawn(write_is_held())
+    federation["app"].run("kv put early yes")
+    assert was_held.result()
+    assert t1.run("kv get early").strip() == "yes"
 
 
 @pytest.mark.extended

@@ -8,12 +8,14 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from uuid import uuid4
 
 import pytest
 
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.types import RemoteInfo
+from proconsul.federation.membership.condition import ConditionObserver
 from proconsul.net import tcp
 from proconsul.net.stream import StreamError
 from proconsul.peering import port, protocol, session, streams, tracker
@@ -22,6 +24,7 @@ from proconsul.proto import peerstream_pb2 as pb
 from proconsul.rpc.grpc.call import GrpcError, Status
 from proconsul.rpc.grpc.client import GrpcClient
 from proconsul.rpc.grpc.public import DELTA_ADS
+from proconsul.rpc.policy import ServerCondition
 from tests.support.peered_servers import RawPeer, Site, drain, one_site, receive, send
 from tests.support.waiting import until
 
@@ -54,6 +57,18 @@ async def test_a_token_works_once_even_for_concurrent_callers(site: Site, peer: 
         await peer.exchange("")  # the stored one is empty now
     assert (refused := site.status.refused_attempt)
     assert (refused.cause, refused.count, site.cause) == (StreamFault.TOKEN_REFUSED, 5, None)
+
+
+async def test_a_replaced_server_neither_issues_nor_activates_a_secret(peer: RawPeer) -> None:
+    state = ServerCondition(replacement="it was replaced")
+    replaced = mock.patch.object(ConditionObserver, "condition", return_value=state)
+    with replaced, pytest.raises(GrpcError):
+        await peer.exchange()
+    secret = await peer.exchange()
+    async with AsyncExitStack() as stack:
+        with replaced, pytest.raises(GrpcError):
+            await stack.enter_async_context(peer.stream(secret))
+        await stack.enter_async_context(peer.stream(secret))
 
 
 async def test_only_the_latest_stream_secret_opens_a_stream(site: Site, peer: RawPeer) -> None:
