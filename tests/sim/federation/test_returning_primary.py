@@ -74,14 +74,13 @@ def test_a_primary_that_was_deposed_by_force_passes_a_denial_on(federation: Fede
 
 @starts_from(two_datacenters)
 def test_a_server_that_reaches_nobody_works_and_later_names_the_data_that_may_be_lost(
-    federation: Federation, caplog: pytest.LogCaptureFixture
+    federation: Federation,
 ) -> None:
     old = federation["s1"]
     isolate(federation, old, replace_primary(federation), federation["t1"])
     start(federation, old)
     assert old.http(*DENIAL)
-    caplog.set_level("WARNING", "proconsul")
     federation.heal()
     (kept,) = federation.until(lambda: list(old.data.glob("raft.set-aside-*")))
     federation.sleep(1)
-    assert any(kept.name in line and "may be lost" in line for line in caplog.messages)
+    assert any(kept.name in line and "may be lost" in line for line in federation.journal.lines)
