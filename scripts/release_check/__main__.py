@@ -1,6 +1,6 @@
 """Runs the parts of a release check that have no result on this commit. See "Release" in CONTRIBUTING.md.
 
-The exit status is 0 only if all selected parts have passed.
+The exit status is 0 only if all selected parts have passed. With --oldest, these are the parts that ran.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import signal
 import sys
 from fnmatch import fnmatchcase
 
+from scripts.release_check import rotation
 from scripts.release_check.parts import ROOT, Part, all_parts
 from scripts.release_check.results import Verdict, verdict_of
 from scripts.release_check.runner import ReleaseCheck
@@ -32,6 +33,14 @@ def _select(parts: list[Part], patterns: list[str]) -> list[Part]:
     return list(selected.values())
 
 
+def _run_or_list(check: ReleaseCheck, selected: list[Part], parts: list[Part]) -> None:
+    for part in selected:
+        if check.mode == "list":
+            print(f"{part.name:44}{'timed' * part.is_timed:7}{verdict_of(check.runs(part))}")
+        elif check.run(part):
+            check.write_page(parts)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", default=["*"], help="names, groups or globs, in order")
@@ -39,21 +48,32 @@ def main() -> int:
     modes = parser.add_mutually_exclusive_group()
     for mode, meaning in MODES.items():
         modes.add_argument(f"--{mode}", dest="mode", action="store_const", const=mode, help=meaning)
+    modes.add_argument(
+        "--oldest", type=float, metavar="MINUTES", help="run the parts that have waited longest"
+    )
     options = parser.parse_args()
+    if options.oldest is not None and not options.oldest > 0:
+        parser.error("--oldest needs a positive number of minutes")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    check = ReleaseCheck(ROOT, options.mode or "resume", options.busy)
+    check = ReleaseCheck(
+        ROOT, "again" if options.oldest else options.mode or "resume", options.busy
+    )
     parts = all_parts()
     selected = _select(parts, options.parts)
     try:
-        for part in selected:
-            if options.mode == "list":
-                print(f"{part.name:44}{'timed' * part.is_timed:7}{verdict_of(check.runs(part))}")
-            elif check.run(part):
-                check.write_page(parts)
+        if options.oldest:
+            selected = rotation.run_oldest(check, selected, options.oldest)
+        else:
+            _run_or_list(check, selected, parts)
     except KeyboardInterrupt:
         return 130
     finally:
         print(f"release-check: wrote {check.write_page(parts)}")
+        if options.oldest and selected:
+            page = rotation.write_extended_page(check, parts)
+            print(f"release-check: to record these runs, commit {page} as {rotation.PUBLISHED}")
+    if not selected:
+        raise SystemExit("release-check: no part could run; give more minutes or other parts")
     verdicts = {verdict_of(check.runs(part)) for part in selected}
     return 0 if options.mode == "list" or verdicts <= {Verdict.PASSED, Verdict.SKIPS} else 1
 

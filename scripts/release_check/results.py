@@ -10,6 +10,11 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
 
+TABLE_HEAD = (
+    "| Part | Commit | Start (UTC) | Minutes | Result | Details |",
+    "|---|---|---|---|---|---|",
+)
+
 
 class Verdict(StrEnum):
     PASSED = "passed"
@@ -78,9 +83,8 @@ def render(parts: Mapping[str, list[PartRun]]) -> str:
     summary = "; ".join(f"{counts[verdict]} {verdict}" for verdict in Verdict if counts[verdict])
     not_run = [f"- `{name}`" for name, runs in parts.items() if verdict_of(runs) == Verdict.NOT_RUN]
     table = [
-        "| Part | Commit | Start (UTC) | Minutes | Result | Details |",
-        "|---|---|---|---|---|---|",
-        *(_row(name, run) for name, runs in parts.items() for run in runs),
+        *TABLE_HEAD,
+        *(render_row(name, run) for name, runs in parts.items() for run in runs),
     ]
     sections = {
         "Parts that were not run": not_run,
@@ -98,7 +102,8 @@ def render(parts: Mapping[str, list[PartRun]]) -> str:
     return "\n\n".join(blocks) + "\n"
 
 
-def _row(name: str, run: PartRun) -> str:
+def render_row(name: str, run: PartRun) -> str:
+    """Returns the line of the table for one run of the part `name`."""
     counts = {outcome: len(run.tests(outcome)) for outcome in ("passed", "failed", "skipped")}
     counts["passed earlier"] = len(run.passed_before())
     details = [f"{count} {outcome}" for outcome, count in counts.items() if count]

@@ -10,7 +10,7 @@ import re
 import shlex
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -49,8 +49,11 @@ class ReleaseCheck:
             path.write_text(render({part.name: self.runs(part) for part in parts}))
         return path
 
-    def run(self, part: Part) -> bool:
-        """Runs a part if it is due, and returns True if it did. Raises SystemExit if the tree is dirty."""
+    def run(self, part: Part, sizes: Mapping[str, str] | None = None) -> bool:
+        """Runs a part if it is due, and returns True if it did. Raises SystemExit if the tree is dirty.
+
+        `sizes` has values for those of the part's sizes that the user has not set.
+        """
         with ExitStack() as locks:
             try:
                 locks.enter_context(self._lock(part.name, fcntl.LOCK_EX | fcntl.LOCK_NB))
@@ -65,7 +68,7 @@ class ReleaseCheck:
                 locks.enter_context(self._lock("timed"))
             is_alone = part.is_timed and not self.is_busy
             locks.enter_context(self._lock("machine", fcntl.LOCK_EX if is_alone else fcntl.LOCK_SH))
-            self._execute(part, self._prepare(part))
+            self._execute(part, self._prepare(part, sizes or {}))
             return True
 
     def _is_due(self, runs: list[PartRun], commit: str) -> bool:
@@ -87,10 +90,10 @@ class ReleaseCheck:
             return False
         return self.mode != "resume" or last.commit == commit
 
-    def _prepare(self, part: Part) -> PartRun:
+    def _prepare(self, part: Part, sizes: Mapping[str, str]) -> PartRun:
         commit = self._require_commit()
         runs = self.runs(part)
-        conditions = _conditions(part)
+        conditions = _conditions(part, sizes)
         passed = []
         if runs and self._continues(last := runs[-1], commit):
             # A new seed or a smaller size could hide the failure.
@@ -160,8 +163,8 @@ def _has_path(variable: str) -> bool:
     return bool(os.environ.get(variable)) and Path(os.environ[variable]).exists()
 
 
-def _conditions(part: Part) -> dict[str, str]:
-    given = {"SEED": str(random.randrange(1, 1 << 24)), **os.environ}
+def _conditions(part: Part, sizes: Mapping[str, str]) -> dict[str, str]:
+    given = {"SEED": str(random.randrange(1, 1 << 24)), **sizes, **os.environ}
     conditions = {name: given[name] for name in part.sizes if name in given}
     if name := part.inputs.get("CONSUL"):
         output = subprocess.check_output([Path(given[name]).absolute(), "version"], text=True)

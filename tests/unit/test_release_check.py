@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.release_check import performance
+from scripts.release_check import performance, rotation
 from scripts.release_check.parts import ROOT, Part, all_parts
 from scripts.release_check.results import PartRun, Verdict, verdict_of
 from scripts.release_check.runner import ReleaseCheck
@@ -76,6 +77,52 @@ def test_two_shells_do_not_run_the_same_part(root: Path) -> None:
     with (second.directory / "good.lock").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert not ReleaseCheck(root, "again").run(GOOD)
+
+
+PAGE = """
+| `recent` | abc | 2020-01-05 10:00 | 1.0 | passed |  |
+| `continued` | abc | 2020-01-03 10:00 | 0.5 | failed | 9 passed, 1 failed |
+| `continued` | abc | 2020-01-06 10:00 | 0.1 | passed | 1 passed, 9 passed earlier |
+| `old` | abc | 2020-01-02 10:00 | 1.0 | passed | SIZE=7, SEED=0 |
+| `old` | abc | 2020-01-07 10:00 | 0.1 | unfinished |  |
+| `long` | abc | 2020-01-01 10:00 | 60.0 | passed |  |
+| `long` | abc | 2020-01-01 12:00 | 0.1 | failed |  |
+"""
+
+
+def test_the_oldest_parts_that_fit_run_first_and_other_checkouts_continue(
+    root: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    names = ("recent", "continued", "old", "long", "new")
+    parts = [Part(name, "good", sizes=("SIZE", "SEED")) for name in names]
+    (root / rotation.PUBLISHED).parent.mkdir(parents=True)
+    commit(root, {rotation.PUBLISHED: PAGE})
+    check = ReleaseCheck(root, "again")
+
+    def clock() -> float:
+        return 60.0 * sum(len(check.runs(part)) for part in parts)
+
+    def run_for(minutes: float) -> list[str]:
+        return [part.name for part in rotation.run_oldest(check, parts, minutes, clock)]
+
+    assert run_for(2.5) == ["new", "old"]
+    assert "long: left out, needs 61 minutes" in capsys.readouterr().out
+    (run,) = check.runs(parts[2])
+    assert run.conditions["SIZE"] == "7"
+    assert run.conditions["SEED"] != "0"
+    check = ReleaseCheck(root, "again")
+    assert run_for(1) == ["continued"]
+    page = rotation.write_extended_page(check, parts).read_text()
+    commit(root, {rotation.PUBLISHED: page})
+    assert rotation.extended_page(check, parts) == page
+    shutil.rmtree(check.directory)
+    assert run_for(1.5)[0] == "recent"
+
+
+def test_the_published_page_tells_when_its_parts_ran() -> None:
+    page = (ROOT / rotation.PUBLISHED).read_text()
+    passed = {line.split("`")[1] for line in page.splitlines() if "| passed" in line}
+    assert set() < passed <= rotation.last_runs(page).keys()
 
 
 @pytest.mark.slow
