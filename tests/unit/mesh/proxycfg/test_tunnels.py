@@ -8,6 +8,9 @@ from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
+from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
+from msgspec import structs
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
@@ -18,9 +21,9 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
 from proconsul.mesh.envoy.leases import are_renewed
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
-from proconsul.mesh.envoy.resources import CLUSTER, ResourceSet
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
-from proconsul.mesh.envoy.tunnel_relay import stand_in_hosts
+from proconsul.mesh.envoy.tunnel_relay import STAND_IN_PORT, stand_in_hosts
 from proconsul.mesh.envoy.tunnels import TunnelledGateway
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
 from proconsul.rpc import methods
@@ -93,6 +96,34 @@ async def test_a_gateway_that_cannot_have_tunnels_routes_and_says_why(
     assert "reverse" not in text
     assert (PRIVATE in text) is (fields is AT_SPOKE)
     assert Banner.TUNNELS_UNCERTIFIED in await gateway_text(fields, has_leaf=False)
+
+
+def usable_stand_ins(resources: ResourceSet) -> set[str]:
+    rows = resources.by_type[ENDPOINT].values()
+    return {
+        member.endpoint.address.socket_address.address
+        for row in rows
+        for locality in ClusterLoadAssignment.FromString(row.body).endpoints
+        for member in locality.lb_endpoints
+        if member.endpoint.address.socket_address.port_value == STAND_IN_PORT
+        and member.health_status != UNHEALTHY
+    }
+
+
+@pytest.mark.virtual_time
+async def test_a_relay_avoids_the_tunnel_of_a_gateway_while_its_check_is_critical() -> None:
+    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
+    second = sidecar_row("gateway", "192.168.1.8", meta=EXPOSING)
+    async with running_agent() as agent:
+        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
+        seen = agent.serve(GATEWAY, has_tunnels=True)
+        for status, usable in [("passing", 2), ("critical", 1), ("passing", 2)]:
+            gateways = routes(**AT_RELAY)
+            checks = [c.HealthCheck(status=status)]
+            gateways.datacenter_nodes["dc2"].append(structs.replace(second, checks=checks))
+            agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, gateways)
+            await asyncio.sleep(10)
+            assert len(usable_stand_ins(seen[-1])) == usable
 
 
 @pytest.mark.virtual_time

@@ -132,6 +132,19 @@ def test_bytes_are_limited_and_a_large_response_is_paid_for_later() -> None:
     assert admitted(quotas, READ, 1)
 
 
+async def test_the_gate_charges_the_bytes_of_a_request_and_of_all_parts_of_its_response() -> None:
+    quotas = BranchQuotas("shop7", lambda: 0.0)
+    body = encode(DCSpecificRequest(datacenter="dc1"))
+
+    async def respond(_request: Any, _body: bytes) -> list[bytes]:
+        return [bytes(1000), bytes(200)]
+
+    await BranchGate(Metrics()).admit(quotas, READ, body, respond)
+    remaining = Quota.READ_BYTES.burst - len(body) - 1200
+    assert not admitted(quotas, READ, 1, size=remaining + 1)
+    assert admitted(quotas, READ, 1, size=remaining)
+
+
 def test_too_many_watches_do_not_stop_replication() -> None:
     quotas = BranchQuotas("shop7", lambda: 0.0)
     with ExitStack() as watches:

@@ -12,6 +12,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.branch_secrets import derive_secret
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.federation.branch_copies.token_lists import list_for_branches
@@ -26,7 +27,7 @@ EVERYWHERE = t.ACLLink("11111111-0000-0000-0000-000000000000")
 CENTRE = t.ACLLink("22222222-0000-0000-0000-000000000000")
 
 
-def _stored(**fields: Any) -> tuple[BranchAcls, t.ACLToken]:
+def _stored(record: Membership | None = None, **fields: Any) -> tuple[BranchAcls, t.ACLToken]:
     token = t.ACLToken(**{"accessor_id": ACCESSOR, "secret_id": SECRET, **fields})
     policies = [t.ACLPolicy(EVERYWHERE.id, "a"), t.ACLPolicy(CENTRE.id, "b", datacenters=["dc1"])]
     roles = [t.ACLRole(link.id, link.id, policies=[link]) for link in (EVERYWHERE, CENTRE)]
@@ -34,13 +35,25 @@ def _stored(**fields: Any) -> tuple[BranchAcls, t.ACLToken]:
     fsm.apply(1, encode_command(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest(policies)))
     fsm.apply(2, encode_command(MessageType.ACL_ROLE_SET, r.ACLRoleBatchSetRequest(roles)))
     fsm.apply(3, encode_command(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token])))
-    return BranchAcls(fsm.store.acl, TokenLedger(Membership()), "shop"), token
+    return BranchAcls(fsm.store.acl, TokenLedger(record or Membership()), "shop"), token
 
 
 def test_the_derivation_is_fixed_and_differs_by_branch_and_incarnation() -> None:
     assert derive_secret(SECRET, "shop", 0) == "9511c7c5-14e9-4d0d-a771-fd4509692c09"
     places = [("shop", 0), ("shop", 10), ("shop1", 0)]
     assert len({derive_secret(SECRET, *place) for place in places}) == len(places)
+
+
+def test_a_branch_that_is_invited_again_gets_none_of_its_old_secrets() -> None:
+    roles = Roles()
+    secrets = set()
+    for _ in range(3):
+        roles = roles.with_branch("shop")
+        view, token = _stored(Membership(roles=roles), policies=[EVERYWHERE])
+        assert view.token(token).secret_id == view.secret(SECRET)
+        secrets.add(view.secret(SECRET))
+        roles = roles.with_removal("shop", removed=True).with_removal("shop", removed=False)
+    assert len(secrets) == 3
 
 
 @pytest.mark.parametrize(
