@@ -168,17 +168,23 @@ def prove(own: StandingReport, others: Sequence[StandingReport]) -> Proof | Unpr
     if own.place_in(best.servers) is None:
         return None
     blank = (row for row in others if not row.last_index)
-    responding = {row.place_in(best.servers): row for row in (*blank, *peers, own)}
-    voters = _voters(best.servers)
+    listed = (*_leaving_voters((own, *peers), best), *best.servers)
+    responding = {row.place_in(listed): row for row in (*blank, *peers, own)}
+    voters = _voters(listed)
     silent = tuple(row for row in voters if row not in responding)
+    term = max(row.term for row in (own, *peers))
     if not silent and best.position <= _FIRST_ENTRY:
-        return Proof(0, (0, 0))
+        has_held_election = term > _FIRST_ENTRY[0]
+        return Proof(term if has_held_election else 0, (0, 0))
     nobody_knows_more = (
         own.disk == COPIED and not silent and all(responding[row].disk != EMPTY for row in voters)
     )
-    if nobody_knows_more or _are_witnesses(peers, best):
-        return Proof(max(row.term for row in (own, *peers)), best.position)
-    return Unproven(silent, best)
+    if _are_witnesses(peers, best):
+        # An entry that only nonvoters have is not committed, and no candidate may ever have it.
+        electable = tuple(_voters((*best.servers, *best.committed_servers)))
+        candidates = (row for row in peers if row.leads or row.place_in(electable))
+        return Proof(term, max(row.position for row in (own, *candidates)))
+    return Proof(term, best.position) if nobody_knows_more else Unproven(silent, best)
 
 
 def awaited_log(
@@ -191,6 +197,16 @@ def awaited_log(
         return None
     responding = {row.place_in(best.servers) for row in peers}
     return Unproven(tuple(row for row in _voters(best.servers) if row not in responding), best)
+
+
+def _leaving_voters(reports: Iterable[StandingReport], best: StandingReport) -> list[ListedServer]:
+    """Returns the voters that the last change removes, unless a quorum has it. They may have gone on."""
+    change = best.servers_index, best.servers
+    voters = {row.id for row in _voters(best.servers)}
+    informed = {row.id for row in reports if (row.servers_index, row.servers) == change}
+    if 2 * len(informed & voters) > len(voters):
+        return []
+    return [row for row in _voters(best.committed_servers) if row.id not in voters]
 
 
 def _are_witnesses(peers: Sequence[StandingReport], best: StandingReport) -> bool:

@@ -55,6 +55,24 @@ def test_a_proof_needs_the_leader_since_it_may_still_count_an_old_acknowledgemen
     assert rules.prove(emptied("a"), followers).awaited == (ListedServer("e", "e"),)
 
 
+@pytest.mark.parametrize(("latest", "committed"), [("ab", "abc"), ("abc", "ab")])
+@pytest.mark.parametrize("own", [emptied("a"), report("a", disk=COPIED)])
+def test_a_proof_needs_witnesses_of_both_configurations_during_a_change(
+    latest: str, committed: str, own: StandingReport
+) -> None:
+    before = report("b", committed).servers
+    changing = report("b", latest, last_index=11, servers_index=11, committed_servers=before)
+    assert rules.prove(own, [changing]) == rules.Unproven((ListedServer("c", "c"),), changing)
+    assert rules.prove(own, [changing, report("c", committed)]) == rules.Proof(2, (2, 11))
+
+
+@pytest.mark.parametrize("terms", [(9, 3, 3), (3, 9, 3), (3, 3, 9)])
+def test_a_proof_has_the_highest_term_even_if_no_log_shows_it(terms: tuple[int, ...]) -> None:
+    own = report("a", disk=COPIED, term=terms[0])
+    others = [report("b", term=terms[1], last_index=20), report("c", term=terms[2])]
+    assert rules.prove(own, others) == rules.Proof(9, COMMITTED)
+
+
 def test_copies_vote_once_all_voters_have_shown_a_log() -> None:
     a, b, c = (report(name, disk=COPIED) for name in "abc")
     assert rules.prove(a, [b, replace(c, last_index=20)]) == rules.Proof(2, COMMITTED)
@@ -63,9 +81,14 @@ def test_copies_vote_once_all_voters_have_shown_a_log() -> None:
 
 
 def test_a_cluster_counts_as_new_only_if_all_voters_say_so() -> None:
-    founder = report("b", last_term=1, last_index=1)
+    founder = report("b", term=1, last_term=1, last_index=1)
     assert rules.prove(emptied("a"), [founder, emptied("c")]) == rules.Proof(0, (0, 0))
     assert isinstance(rules.prove(emptied("a"), [founder]), rules.Unproven)
+
+
+def test_a_server_does_not_vote_twice_in_the_first_election() -> None:
+    candidate = report("b", term=2, last_term=1, last_index=1)
+    assert rules.prove(emptied("a"), [candidate, emptied("c")]) == rules.Proof(2, (0, 0))
 
 
 @pytest.mark.parametrize(
