@@ -20,6 +20,8 @@ from proconsul.raft.core.leader import Leadership
 from proconsul.raft.core.membership import RaftMembership
 from proconsul.raft.core.progress import Commitment
 from proconsul.raft.core.replication import Replication
+from proconsul.server.standing import rules
+from tests.support.raftsim.wrong_disks import KINDS
 
 
 @dataclass(frozen=True)
@@ -42,7 +44,18 @@ class Mutation:
 _ALL = tuple(f"s{i}" for i in range(1, 8))
 _RESTORES = ("restore", "isolate leader", "burst", "crash")
 
+ANY_CONFIGURATION = Mutation(
+    "witnesses of only one configuration are a proof",
+    rules, "_are_witnesses", "return all(", "return any(", (*KINDS, "usurp"), first_seed=329,
+)  # fmt: skip
+LOW_TERM = Mutation(
+    "a proof has too low a term",
+    rules, "prove", "max(row.term", "min(row.term", KINDS,
+)  # fmt: skip
+
 MUTATIONS = [
+    ANY_CONFIGURATION,
+    LOW_TERM,
     Mutation(
         "an old term's entry is committed by count",
         Commitment, "_recalculate", "held >= self.start_index", "held",

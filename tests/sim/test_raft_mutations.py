@@ -11,6 +11,7 @@ import pytest
 from proconsul.raft.core import replication
 from proconsul.raft.core.types import RaftError
 from tests.sim.raft_mutations import MUTATIONS, Mutation, plant
+from tests.support.raftsim.invariants import KnownLimit
 from tests.support.raftsim.world import run_seed
 
 RUNS = 60
@@ -28,6 +29,8 @@ def test_a_planted_bug_is_found(mutation: Mutation, monkeypatch: pytest.MonkeyPa
     for seed in range(mutation.first_seed, mutation.first_seed + RUNS):
         try:
             run_seed(seed, focus=mutation.focus, old=mutation.without_pre_votes)
+        except KnownLimit:
+            continue
         except (AssertionError, RaftError) as found:
             print(f"seed {seed}: {found}")
             break

@@ -11,7 +11,9 @@ import sys
 
 import pytest
 
+from tests.support.raftsim.invariants import KnownLimit
 from tests.support.raftsim.world import SimWorld, run_seed
+from tests.support.raftsim.wrong_disks import KINDS
 
 RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
@@ -33,6 +35,27 @@ def test_safety_under_faults(part: int) -> None:
         assert sum(report.terms for report in reports) > 5 * len(reports)
         assert sum(report.unknown for report in reports) > len(reports)
         print(f"longest until all was well again: {max(r.healed_s for r in reports)} s")
+
+
+@pytest.mark.timeout(300 + 10 * RUNS // TESTS)
+@pytest.mark.parametrize(
+    "part",
+    [
+        pytest.param(part, marks=pytest.mark.extended if part else pytest.mark.slow)
+        for part in range(TESTS)
+    ],
+)
+def test_safety_with_emptied_old_and_copied_disks(part: int) -> None:
+    seeds = range(BASE_SEED + part, BASE_SEED + RUNS, TESTS)
+    reports = []
+    for seed in seeds:
+        try:
+            reports.append(run_seed(seed, VIRTUAL_S, KINDS))
+        except KnownLimit as limit:
+            print(f"seed {seed}: {limit}")
+    if len(seeds) >= 20:
+        assert len(reports) >= 0.95 * len(seeds) - 3
+        assert sum(report.lost_disks for report in reports) > 5 * len(reports)
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from proconsul.domain.operator.standing import COPIED, EMPTY, INTACT
 from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.loading import contradicts
 from proconsul.util.clock import Rng
@@ -36,12 +37,26 @@ class SimDisk:
         """The snapshot that belongs to the running server's log."""
         self._abandoned: list[Image] = []
         """Snapshots that reached no quorum, but are still on the disk."""
+        self.state = INTACT
+        """What the server can tell about its past: `INTACT`, `COPIED` or `EMPTY`."""
         self.slowness = 1.0
         """The factor by which writes are slower."""
         self.full = False
         """True if there is no space for writes. They are repeated."""
         self.failing = False
         """True if the next sync fails. Then the server must halt, as it cannot know what is durable."""
+
+    def copied(self) -> SimDisk:
+        """Returns a working disk with a copy of the durable data."""
+        copy = SimDisk(self._rng)
+        copy._entries = dict(self._entries)
+        copy._first = self._first
+        copy._last = self._last
+        copy._abandoned = list(self._abandoned)
+        copy.hard = self.hard
+        copy.image = self.image
+        copy.state = COPIED if self.state != EMPTY and self.hard.term else EMPTY
+        return copy
 
     def write_s(self) -> float:
         """Returns the duration of the next sync."""

@@ -50,7 +50,10 @@ class SimFaults:
         operator_actions: list[Callable[[], None]] = [self._snapshot, self._transfer]
         if world.membership:
             operator_actions += [self._change, self._change, self._remove_leader]
-        names = focus or rng.sample(list(kinds), rng.randint(2, 7))
+        names = [name for name in focus if name not in world.disk_faults]
+        names = names or rng.sample(list(kinds), rng.randint(2, 7))
+        if world.disk_faults:
+            operator_actions += [world.wrong_disks.back_up, self._replace_disk]
         self._kinds = [kinds[name] for name in names] + operator_actions
         self._muting = False
         self._gap_s = rng.choice([0.15, 0.4, 1.0])
@@ -189,6 +192,7 @@ class SimFaults:
 
     def on_candidate(self, server: SimServer) -> None:
         """Is called when a server asks for votes."""
+        self._maybe_replace_disk()
         if self._muting and self._world.rng.random() < 0.3:
             pairs = [(a, b) for a, b in self._around({server.name}) if a == server.name]
             cut = partial(self._cut, pairs, self._lasting_s(), f"mute: {server.name}")
@@ -280,6 +284,20 @@ class SimFaults:
 
         self._later(self._lasting_s(), free_disk)
 
+    def _replace_disk(self) -> None:
+        """The server may return into a partition, where it gets only some of the reports."""
+        world = self._world
+        server = self._any()
+        if world.wrong_disks.may_lose(server):
+            self._down(server, self._lasting_s() / 4)
+            world.wrong_disks.replace(server, world.rng.choice(world.disk_faults))
+            world.rng.choice([self._split, self._isolate_leader, lambda: None])()
+
+    def _maybe_replace_disk(self) -> None:
+        """Sometimes replaces a disk during the election or change of configuration that begins now."""
+        if self._world.disk_faults and self._world.rng.random() < 0.3:
+            self._later(self._world.rng.uniform(0.0, 0.06), self._replace_disk)
+
     # -- actions of operators
 
     def _snapshot(self) -> None:
@@ -341,6 +359,7 @@ class SimFaults:
     def _reconfigure(self, leader: SimServer, change: ConfigurationChange, target: str) -> None:
         self._attempt(leader, lambda: leader.core.change(change, target, target, 0, leader.now()))
         self._world.note(f"{leader.name}: {change.name} {target}")
+        self._maybe_replace_disk()
 
     @staticmethod
     def _attempt(leader: SimServer, action: Callable[[], object]) -> None:

@@ -7,15 +7,18 @@ before it. So the newest committed entry shows whether a leader has all of them.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from proconsul.domain.operator.standing import COPIED, INTACT, Position, StandingReport
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.membership import quorum, voters
 from proconsul.raft.core.types import Diverged, RaftOutput, Role, RoleChanged
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
+    Configuration,
     Entry,
     LogType,
     RaftRequest,
@@ -25,6 +28,7 @@ from proconsul.wire.raft import (
 )
 
 if TYPE_CHECKING:
+    from proconsul.server.standing.rules import Proof
     from tests.support.raftsim.disk import Image
     from tests.support.raftsim.server import SimServer
 
@@ -33,9 +37,26 @@ class Violation(AssertionError):
     """An invariant does not hold. The message names it."""
 
 
+class KnownLimit(Exception):
+    """The run has reached one of the limits in ADR 54, after which nothing is guaranteed."""
+
+
+class _Promise(NamedTuple):
+    """A vote or an acknowledgement that has counted in a quorum of `configuration`."""
+
+    term: int
+    position: Position
+    configuration: Configuration
+
+
 def _require(condition: bool, text: str) -> None:
     if not condition:
         raise Violation(text)
+
+
+def _has_stored(server: SimServer, index: int, term: int) -> bool:
+    """A leader may still count an acknowledgement from a disk that was replaced since."""
+    return any(disk.holds(index, term) for disk in (server.disk, *server.lost_disks))
 
 
 class Invariants:
@@ -56,6 +77,10 @@ class Invariants:
         self._commit_seen: dict[str, int] = {}
         self._pending_changes: dict[str, list[int]] = {}
         """Configuration entries above each server's commit index."""
+        self._promises: dict[str, dict[str, _Promise]] = defaultdict(dict)
+        """Each server's last "vote" that elected a leader, and its last "commit"."""
+        self._owed: dict[str, dict[str, _Promise]] = {}
+        """The same at the time when its disk was last replaced."""
         self.acknowledgements = 0
 
     @property
@@ -152,6 +177,10 @@ class Invariants:
         log = server.core.state.log
         other = self.leaders.setdefault(term, name)
         _require(other == name, f"election safety: {other} and {name} lead term {term}")
+        latest = server.core.state.members.latest
+        for voter in voters(latest):
+            if self._votes.get((term, voter.id)) == name.encode():
+                self._promises[voter.id]["vote"] = _Promise(term, (0, 0), latest)
         for committed_in, index, entry_term in reversed(self._commits):
             if committed_in < term:
                 _require(
@@ -187,17 +216,21 @@ class Invariants:
 
     def _durable(self, server: SimServer, index: int, term: int) -> None:
         latest = server.core.state.members.latest
-        holders = [s.id for s in voters(latest) if self._servers[s.id].disk.holds(index, term)]
+        holders = [s.id for s in voters(latest) if _has_stored(self._servers[s.id], index, term)]
         _require(
             len(holders) >= quorum(latest),
             f"durability: {server.name} commits entry {index} of term {term}, which only {holders} "
             "have on disk",
         )
+        for holder in holders:
+            self._promises[holder]["commit"] = _Promise(term, (term, index), latest)
 
     def _irrevocable(self, server: SimServer, index: int, term: int) -> None:
         """Checks that no server without the entry could win an election, even if all restarted now."""
         latest = server.core.state.members.latest
         lasts = [self._servers[voter.id].disk.last() for voter in voters(latest)]
+        if any(self._servers[voter.id].disk.state != INTACT for voter in voters(latest)):
+            return  # Its vote depends on its proof, which `proved` checks.
         for voter, last in zip(voters(latest), lasts, strict=True):
             if not self._servers[voter.id].disk.holds(index, term):
                 votes = sum(other <= last for other in lasts)
@@ -238,6 +271,37 @@ class Invariants:
             entry.data == data,
             f"{server.name} acknowledges {data!r}, but entry {entry.index} is {entry.data!r}",
         )
+
+    # -- replaced disks
+
+    def loses_disk(self, server: SimServer) -> None:
+        """Receives a server whose disk is about to be replaced. Its own candidacies have ended."""
+        name = server.name
+        self._owed[name] = dict(self._promises[name])
+        for (term, voter), candidate in list(self._votes.items()):
+            if voter == name == candidate.decode() and self.leaders.get(term) != name:
+                del self._votes[term, voter]
+
+    def proved(self, server: SimServer, proof: Proof, reports: Sequence[StandingReport]) -> None:
+        """Checks that a proof covers the elections and commits that relied on the server's lost disks.
+
+        Raises `KnownLimit` instead of `Violation` if the latest log among the reports lacks their voters,
+        or if a whole quorum of its own voters has old disks.
+        """
+        best = max(reports, key=lambda report: report.position)
+        configurations = best.servers, best.committed_servers
+        known = [{row.id for row in rows if row.is_voter} for rows in configurations]
+        forgotten = {
+            f"{kind} {promise[:2]}": {row.id for row in voters(promise.configuration)}
+            for kind, promise in sorted(self._owed.get(server.name, {}).items())
+            if proof.term < promise.term or proof.position < promise.position
+        }
+        text = f"forgotten {' and '.join(forgotten)}: {server.name} has only {proof}"
+        copies = known[0] & {report.id for report in reports if report.disk == COPIED}
+        is_old_quorum = 2 * len(copies) > len(known[0])
+        if any(is_old_quorum or ids not in known for ids in forgotten.values()):
+            raise KnownLimit(text)
+        _require(not forgotten, text)
 
     # -- messages
 

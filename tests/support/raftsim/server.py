@@ -36,6 +36,7 @@ from proconsul.wire.raft import (
 )
 from tests.support.raftsim.clock import Life
 from tests.support.raftsim.disk import Image, SimDisk
+from tests.support.raftsim.standing import SimStanding
 
 if TYPE_CHECKING:
     from tests.support.raftsim.world import SimWorld
@@ -63,6 +64,8 @@ class SimServer:
         self.world = world
         self.name = name
         self.disk = SimDisk(world.rng)
+        self.lost_disks: list[SimDisk] = []
+        """Its earlier disks. Only the invariants read them."""
         self._rate = world.rng.uniform(1 / world.drift, world.drift)
         """Seconds on its clock per second of the simulation."""
         self._origin = world.rng.uniform(0, 1000)
@@ -96,6 +99,9 @@ class SimServer:
         config = replace(world.config, pre_vote=self.name not in world.network.old)
         self.core = Raft(config, self.name, self.name, log, disk.hard, snapshot, world.rng)
         world.checks.booted(self)
+        self._standing = SimStanding(self)
+        if world.disk_faults:
+            self._standing.start()
         self.core.start(self.now())
         self.pump()
 
@@ -218,6 +224,9 @@ class SimServer:
 
     def serve(self, token: object, request: RaftRequest, image: Image | None) -> None:
         """Receives a request from another server."""
+        self._standing.admit(lambda: self._handle(token, request, image))
+
+    def _handle(self, token: object, request: RaftRequest, image: Image | None) -> None:
         if isinstance(request, InstallSnapshotRequest):
             stale = request.term < self.core.state.term
             self.core.request(token, request, self.now())

@@ -8,15 +8,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from proconsul.domain.operator.standing import EMPTY, INTACT
 from proconsul.raft.core.types import Config, Role
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.linearizability import Operation, OperationKind, assert_linearizable
 from tests.support.raftsim.client import SimClient
 from tests.support.raftsim.clock import Timeline
 from tests.support.raftsim.faults import SimFaults
-from tests.support.raftsim.invariants import Invariants
+from tests.support.raftsim.invariants import Invariants, KnownLimit
 from tests.support.raftsim.network import SimRaftNetwork
 from tests.support.raftsim.server import ClientResult, SimServer
+from tests.support.raftsim.wrong_disks import KINDS, WrongDisks
 
 NOTES_MAX = 80
 HEALED_S_MAX = 60.0
@@ -32,6 +34,7 @@ class SimReport:
     reads: int
     commits: int
     terms: int
+    lost_disks: int
     healed_s: float
     fingerprint: int
 
@@ -60,7 +63,9 @@ class SimWorld:
         self.notes: deque[str] = deque(maxlen=NOTES_MAX)
         """The last events, for the report of a failure."""
         self.names = [f"s{i}" for i in range(1, (names or rng.randint(3, 7)) + 1)]
-        self.membership = rng.random() < 0.4 and not peaceful
+        self.disk_faults = [kind for kind in KINDS if kind in focus]
+        self.wrong_disks = WrongDisks(self)
+        self.membership = rng.random() < (0.7 if self.disk_faults else 0.4) and not peaceful
         heartbeat = rng.choice([0.3, 0.6, 1.0])
         self.config = config or Config(
             heartbeat_timeout_s=heartbeat,
@@ -95,6 +100,8 @@ class SimWorld:
         voters = self.names[: self.rng.randint(2, count) if self.membership else count]
         servers = tuple(RaftPeer(Suffrage.VOTER, name, name) for name in voters)
         for server in self.servers.values():
+            if self.disk_faults and server.name not in voters:
+                server.disk.state = EMPTY
             server.boot()
         for name in voters:
             self.servers[name].core.bootstrap(Configuration(servers), self.servers[name].now())
@@ -135,6 +142,7 @@ class SimWorld:
             sum(op.kind.value == "read" for op in self.history),
             self.checks.commit_index,
             len(self.checks.leaders),
+            sum(len(server.lost_disks) for server in self.servers.values()),
             healed_at - duration_s,
             self._fingerprint(),
         )
@@ -144,6 +152,9 @@ class SimWorld:
         until = self.time.now + HEALED_S_MAX
         accepted: list[ClientResult] = []
         while not self._has_recovered(accepted):
+            is_stuck = self.time.now >= until and not self.leaders()
+            if is_stuck and self.disk_faults and not self.wrong_disks.has_intact_quorum():
+                raise KnownLimit("no quorum of intact disks remains, so an operator has to decide")
             assert self.time.now < until, "not well again after the faults ended"
             leader = self.leader()
             if leader is not None and not any(outcome.ok for outcome in accepted):
@@ -177,6 +188,7 @@ class SimWorld:
             <= self.servers[server.id].applied_index
             <= leader.applied_index
             and self.servers[server.id].core.state.log.last_term == leader.core.state.term
+            and self.servers[server.id].disk.state == INTACT
             for server in members.latest.servers
         )
 
