@@ -139,7 +139,7 @@ async def test_the_gate_charges_the_bytes_of_a_request_and_of_all_parts_of_its_r
     async def respond(_request: Any, _body: bytes) -> list[bytes]:
         return [bytes(1000), bytes(200)]
 
-    await BranchGate(Metrics()).admit(quotas, READ, body, respond)
+    await BranchLimits(Metrics()).admit(quotas, READ, body, respond, check=lambda: None)
     remaining = Quota.READ_BYTES.burst - len(body) - 1200
     assert not admitted(quotas, READ, 1, size=remaining + 1)
     assert admitted(quotas, READ, 1, size=remaining)
