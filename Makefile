@@ -22,13 +22,13 @@ NODE_BIN := .peers/console-tools/node_modules/.bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: check ci test-all test-rest test-slow lint-types lint-python lint-async coverage dist histories
+.PHONY: check ci test-all test-rest test-slow lint-ruff lint-types lint-python lint-async coverage dist histories
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make check          linters, and quick tests for what changed since BASE, by default the upstream branch"
-	@echo "make test           linters, unit tests, simulations and one real federation; needs no root"
-	@echo "make ci             also real tests of each feature and peer, and the quorum's faults; as root"
+	@echo "make test           ruff, unit tests, simulations and one real federation; needs no root"
+	@echo "make ci             also the other linters, real tests of each feature and peer, and the quorum's faults; as root"
 	@echo "make test-all       also all further cases. FEATURE=name selects from tests/features.toml"
 	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
 	@echo "make dist           the wheel, .deb and .rpm, into dist. DIST_ARGS='--architectures amd64 arm64' builds both"
@@ -65,11 +65,20 @@ check: setup
 	if [ -z "$$tests" ]; then echo "check: nothing has changed since $(BASE), so no test ran"; \
 	else echo "check: $$tests" && $(MAKE) unit MARKS="$(QUICK)" ARGS="$$tests $(ARGS)"; fi
 
-# Needs neither root nor peers, and leaves nothing outside the checkout. The tests wait for about a quarter of
-# their time, which one more process fills
-test: setup
-	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
-	@$(MAKE) unit MARKS="$(QUICK)" PYTEST_JOBS=$$(($(PYTEST_JOBS) + 1))
+# Each shard is one process. Under xdist, every process would import all tests and build the same simulated federations
+SHARD_federations := tests/sim/federation
+SHARD_servers := $(addprefix tests/unit/,server federation enrolment raft rpc peering)
+SHARD_others := $(addprefix --ignore=,$(SHARD_federations) $(SHARD_servers))
+SHARDS := $(addprefix test-shard-,federations servers others)
+.PHONY: $(SHARDS)
+
+# Needs neither root nor peers, and leaves nothing outside the checkout
+test: lint-ruff
+	@echo "test: running $(words $(SHARDS)) shards, which report when they finish, in about two minutes"
+	@$(MAKE) -j --output-sync=target $(SHARDS)
+
+$(SHARDS): test-shard-%:
+	@$(MAKE) unit MARKS="$(QUICK)" PYTEST_JOBS=0 ARGS="$(SHARD_$*) $(ARGS)"
 
 ci: test
 	@$(MAKE) test-rest SCOPE="not soak and not extended"
@@ -77,8 +86,9 @@ ci: test
 test-all: test
 	@$(MAKE) test-rest lint-async
 
-# The tests that `test` leaves out
+# The linters and tests that `test` leaves out
 test-rest: setup peers lint-console
+	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
 	@$(MAKE) -o peers $(IN_PARALLEL) interop test-slow
 	@$(MAKE) -o peers e2e
 
@@ -206,9 +216,11 @@ lint: lint-python lint-types lint-async lint-console
 lint-types: setup
 	$(BIN)/mypy
 
-lint-python: setup
+lint-ruff: setup
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
+
+lint-python: lint-ruff
 	$(BIN)/python -m scripts.conventions
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/deptry src

@@ -41,9 +41,17 @@ TEST_TIMEOUT_S = 120.0
 
 def pytest_configure(config: pytest.Config) -> None:
     """Hypothesis tries the same examples in every run, unless it is given a seed."""
+    is_fixed = config.getoption("hypothesis_seed") is None
+    if is_fixed:
+        # It would parse all imported modules for constants, which takes seconds and changes the examples.
+        patch = pytest.MonkeyPatch()
+        patch.setattr(
+            "hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False
+        )
+        config.add_cleanup(patch.undo)
     settings.register_profile(
         "proconsul",
-        derandomize=config.getoption("hypothesis_seed") is None,
+        derandomize=is_fixed,
         database=None,
         # How long an example takes says more about the machine than about the code.
         deadline=None,

@@ -45,7 +45,7 @@ def all_parts() -> list[Part]:
 
 def _test_all() -> Iterator[Part]:
     yield Part("test/quick", "test")
-    yield Part("test/lint", "lint-console lint-async PROCONSUL_REQUIRE_PEERS=1")
+    yield Part("test/lint", "lint PROCONSUL_REQUIRE_PEERS=1")
     yield Part("test/slow", "peers test-slow-units")
     yield Part("test/simulations", "peers test-slow-simulations")
     yield from _by_feature(Part("interop", "interop"), _files("interop/test_*.py"))

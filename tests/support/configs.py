@@ -14,6 +14,8 @@ from proconsul.settings.declare import Group, SettingGroup
 from proconsul.settings.network import Addresses
 from proconsul.settings.services import Connect
 
+_GROUPS = SettingGroup | Addresses
+
 
 def changed(config: Group, **values: Any) -> Group:
     """Returns `config` with other values, also in nested groups.
@@ -30,9 +32,9 @@ def changed(config: Group, **values: Any) -> Group:
 def _paths(config: Struct, name: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     for field, value in asdict(config).items():
         path = (*above, field)
-        if name in (field, "_".join(path)):
+        if name.endswith(field) and name in (field, "_".join(path)):
             yield path
-        elif isinstance(value, SettingGroup | Addresses):
+        elif isinstance(value, _GROUPS):
             yield from _paths(value, name, path)
 
 

@@ -7,7 +7,6 @@ import random
 from collections.abc import Callable
 from types import MethodType, SimpleNamespace
 from typing import Any
-from unittest import mock
 
 from msgspec.structs import asdict
 
@@ -91,6 +90,10 @@ class RaftInMemory:
         self.led_by.append(server_id)
 
 
+async def _no_work(*_: object) -> None:
+    """Replaces `AsyncMock`, which takes longer to create than the whole server."""
+
+
 class ServerInMemory:
     """Stands for a `ServerContext`, with the subsystems that need no other parts of a server.
 
@@ -106,7 +109,7 @@ class ServerInMemory:
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
-        self._locks = WritesInFlight(mock.AsyncMock())
+        self._locks = WritesInFlight(_no_work)
         self.replicas: Any = SimpleNamespace(refusal_among_ours=lambda *_: None)
         address = ("127.0.0.1", 8300)
         identity = Identity("s1", "i", "dc1", "dc1")
@@ -128,17 +131,18 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
-            witness=mock.AsyncMock(),
+            witness=SimpleNamespace(respond=_no_work),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),
         )
         views = RaftViews(self.raft, lambda _peers: [])
+        standing: Any = SimpleNamespace(report=_no_work, check_joining=_no_work)
         self.subsystems = {
             "catalog": catalog(context, None, list),
             "kv": key_value_store(context),
             "sessions": sessions(context),
-            "operator": operator(context, self.raft, views, network, mock.AsyncMock()),
+            "operator": operator(context, self.raft, views, network, standing),
             "federation": federation_states(
                 context, context, FederationStateAntiEntropy(context), None
             ),

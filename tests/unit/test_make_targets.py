@@ -38,7 +38,9 @@ def runs(goal: str, folder: str, marks: set[str]) -> int:
     count = 0
     for arguments in pytest_calls(goal):
         paths = [word for word in arguments if word.startswith("tests/")]
-        if f"tests/{folder}" in paths or not (paths or f"--ignore=tests/{folder}" in arguments):
+        ignored = [word.partition("=")[2] for word in arguments if word.startswith("--ignore=")]
+        is_within = Path("tests", folder).is_relative_to
+        if any(map(is_within, paths or ["tests"])) and not any(map(is_within, ignored)):
             expression = dict(itertools.pairwise(arguments)).get("-m") or "True"
             count += eval(expression, {mark: mark in marks for mark in MARKS})
     return count
@@ -58,6 +60,12 @@ def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
             assert runs("soak", folder, marks), marks
         else:
             assert in_all == 1, marks
+
+
+def test_each_folder_of_quick_tests_is_in_one_shard() -> None:
+    files = [path for top in ("sim", "unit") for path in ROOT.glob(f"tests/{top}/**/test_*.py")]
+    folders = {str(path.parent.relative_to(ROOT / "tests")) for path in files}
+    assert {runs("test", folder, set()) for folder in folders} == {1}
 
 
 @pytest.mark.parametrize("folder", ["current", "kubernetes"])
@@ -85,6 +93,7 @@ def test_a_feature_applies_to_every_run_of_pytest(goal: str) -> None:
     assert {"--feature=dns" in arguments for arguments in calls} == {True}
 
 
+@pytest.mark.slow
 def test_make_check_finds_tests_by_import_by_name_and_by_the_files_that_they_read() -> None:
     expected = {
         "src/proconsul/raft/journal.py": "tests/unit/raft/test_journal.py",
