@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -127,6 +128,7 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
             return not compare(opposite[operator], found, wanted)
 
 
+@pytest.mark.slow
 @given(EXPRESSIONS, st.lists(ROWS, max_size=12))
 def test_a_batch_of_rows_is_evaluated_like_each_row_alone(
     expression: str, rows: list[c.CheckServiceNode]

@@ -32,6 +32,7 @@ def test_valid_json_gives_its_value(value: object, indent: int | None) -> None:
     assert _with_trailing_data(body) == parse_json(body) == value
 
 
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(st.text('[]{}",:1a \\', max_size=12))
 def test_a_text_is_refused_exactly_if_it_does_not_begin_with_a_value(text: str) -> None:
@@ -59,6 +60,7 @@ _ESCAPES = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=500, deadline=None)
 @given(
     st.lists(st.sampled_from(_ESCAPES), max_size=6),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def states(histories: dict[str, list[h.Change]]) -> list[tuple[float, str]]:
     return [(row.unix_s // 10, row.state) for row in h.merge(histories) if row.kind == h.LINK]
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(

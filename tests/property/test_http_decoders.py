@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -30,6 +31,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @QUICK
 @given(st.binary(max_size=40), st.sampled_from(["GET", "PUT", "DELETE"]))
 async def test_any_target_is_served(tail: bytes, method: str) -> None:
@@ -40,6 +42,7 @@ async def test_any_target_is_served(tail: bytes, method: str) -> None:
     assert b"\n" not in response.head.replace(b"\r\n", b"")
 
 
+@pytest.mark.slow
 @QUICK
 @given(JSON)
 def test_definitions_decode_or_are_refused(value: object) -> None:

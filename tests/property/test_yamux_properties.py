@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -97,6 +98,7 @@ def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]])
     assert not both & left.session._streams.keys()
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.binary(max_size=64), max_size=20), st.booleans())
 def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
@@ -107,6 +109,7 @@ def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
     assert len(session._input) < wire.HEADER_BYTES
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(

@@ -46,6 +46,7 @@ def test_a_spoke_probes_only_the_hub_and_six_neighbours() -> None:
     assert len(set().union(*spokes)) == SIZE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spokes", [SIZE // 2, SIZE - 1])
 def test_all_learn_of_failures_within_two_minutes_and_of_a_return_within_seconds(
     spokes: int,

@@ -64,6 +64,7 @@ def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int)
     assert run_seed(seed, VIRTUAL_S, ("restore", "isolate leader", "crash")).commits
 
 
+@pytest.mark.slow
 def test_a_seed_decides_everything() -> None:
     program = (
         "from tests.support.raftsim.world import run_seed; "

@@ -122,6 +122,7 @@ def test_it_is_a_known_limit_that_a_witness_may_have_missed_a_new_voter() -> Non
         restart_with(leader, "emptied disk")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutation", "scenario"),
     [

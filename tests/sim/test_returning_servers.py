@@ -29,6 +29,7 @@ def _cut_off(world: SimWorld, server: SimServer) -> None:
     world.network.cut.update((name, server.name) for name in others)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old", [(), ("s1",), ("s1", "s2"), ("s2", "s3")], ids=str)
 @pytest.mark.parametrize("how", ["cut off", "suspended"])
 def test_a_follower_that_returns_after_25_s_changes_nothing(how: str, old: tuple[str, ...]) -> None:

@@ -42,6 +42,7 @@ def test_only_the_plugin_starts_event_loops() -> None:
     assert not found - OWN_LOOPS.keys(), "make the test an `async def`"
 
 
+@pytest.mark.slow
 def test_only_helpers_block_on_a_coroutine() -> None:
     found = _files_with(r"def test_.*\n(?:[ )].*\n|\n)*? .*\brun_blocking\(")
     assert not found, "make the test an `async def`, and await the call"
@@ -66,6 +67,7 @@ async def test_a_test_is_cancelled_at_its_deadline() -> None:
     assert loop.time() == 5
 
 
+@pytest.mark.slow
 def test_a_leaked_task_or_socket_is_an_error_of_its_test_and_no_hang(
     pytester: pytest.Pytester,
 ) -> None:

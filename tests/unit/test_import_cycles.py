@@ -17,6 +17,7 @@ def imports() -> dict[str, set[str]]:
     return {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
 
 
+@pytest.mark.slow
 def test_modules_form_no_cycle(imports: dict[str, set[str]]) -> None:
     TopologicalSorter(imports).prepare()
 

@@ -140,6 +140,7 @@ def test_no_restore_undoes_a_withdrawal(federation: Federation) -> None:
     federation.until(lambda: web.calls(api, "api"), 60)
 
 
+@pytest.mark.slow
 def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     federation: Federation,
 ) -> None:
@@ -248,6 +249,7 @@ def test_a_withdrawal_deregisters_instances_with_any_id(federation: Federation) 
     federation.until(lambda: not federation["t1"].get("/v1/catalog/node/app")["Services"], 10)
 
 
+@pytest.mark.slow
 def test_a_program_that_only_calls_gets_the_remote_port_and_is_not_in_dns(
     federation: Federation,
 ) -> None:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
 
+@pytest.mark.slow
 @starts_from(hub_and_branch)
 def test_the_centre_and_a_branch_call_each_other_and_are_green(federation: Federation) -> None:
     s1 = federation["s1"]

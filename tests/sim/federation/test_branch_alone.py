@@ -57,6 +57,7 @@ def test_the_tokens_and_the_administrator_of_a_branch_count_only_there(
     assert t1.http("PUT", "/v1/catalog/register", entry | {"Node": "other"}, gateway).status == 403
 
 
+@pytest.mark.slow
 @starts_from(hub_and_branch)
 def test_a_branch_keeps_its_protocol_until_the_centre_writes_one(federation: Federation) -> None:
     s1 = federation["s1"]

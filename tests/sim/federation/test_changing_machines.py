@@ -264,6 +264,7 @@ def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     until_whole(federation)
 
 
+@pytest.mark.slow
 def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: Federation) -> None:
     federation["s1"].power_off()
     (t1 := federation["t1"]).restart()

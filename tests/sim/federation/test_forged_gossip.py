@@ -117,6 +117,7 @@ def test_a_new_leader_keeps_a_server_that_gossip_conceals(federation: Federation
     assert s3.is_ready()
 
 
+@pytest.mark.slow
 @starts_from(large_primary)
 def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Federation) -> None:
     s1, s2, s3, _ = federation.machines.values()

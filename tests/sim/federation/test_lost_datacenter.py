@@ -562,6 +562,7 @@ def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> 
     assert "another federation" in s1.set_up(f"-from-snapshot {foreign}").output
 
 
+@pytest.mark.slow
 @starts_from(only_primary)
 def test_a_sole_datacenter_stops_expecting_others_to_confirm_its_recovery(
     federation: Federation, monkeypatch: pytest.MonkeyPatch

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest import mock
 
+import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.federation.membership import Membership
@@ -18,6 +19,7 @@ from tests.support.simulation.federation import Federation
 PROXIES = 50
 
 
+@pytest.mark.slow
 @starts_from(hub_and_branch)
 def test_only_a_change_of_the_anchors_wakes_their_queries(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -211,6 +211,7 @@ def test_sharing_decides_nothing_for_undecided_datacenters(
     assert choices.undecided(holders) == holders - shared
 
 
+@pytest.mark.slow
 @starts_from(two_datacenters)
 def test_a_datacenter_chooses_again_after_it_has_removed_the_service(
     federation: Federation,

@@ -52,6 +52,7 @@ def voters(server: Machine) -> set[str]:
     return {peer["Node"] for peer in peers if peer["Voter"]}
 
 
+@pytest.mark.slow
 @starts_from(with_replica)
 def test_stale_reads_dns_views_and_proxies_use_the_replica(federation: Federation) -> None:
     s1, _, c1 = federation.of("dc1")
@@ -87,6 +88,7 @@ def test_a_replica_is_shown_as_one_and_cannot_lead(federation: Federation) -> No
     assert federation.until(lambda: reader(federation["c1"])) == "r1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     ["cut off", *(pytest.param(name, marks=pytest.mark.extended) for name in ("dead", "lagging"))],
@@ -123,6 +125,7 @@ def test_clients_leave_a_faulty_replica_and_return(federation: Federation, fault
     assert voters(s1) == {"s1"}
 
 
+@pytest.mark.slow
 @starts_from(with_replica)
 def test_a_read_that_times_out_at_a_replica_succeeds_at_a_voter(federation: Federation) -> None:
     c1 = federation["c1"]

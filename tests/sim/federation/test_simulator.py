@@ -123,6 +123,7 @@ def test_an_earlier_disk_has_its_inodes_only_after_a_block_level_copy(
     assert federation.until(lambda: s1.get("/v1/kv/a?raw")) == 1
 
 
+@pytest.mark.slow
 def test_forks_share_neither_memory_nor_files(templates: Callable[[Layout], Template]) -> None:
     template = templates(server_and_client)
     federation = template.federation
@@ -141,6 +142,7 @@ def test_forks_share_neither_memory_nor_files(templates: Callable[[Layout], Temp
     template.run(scenario)
 
 
+@pytest.mark.slow
 def test_a_failure_in_a_fork_fails_the_test(templates: Callable[[Layout], Template]) -> None:
     template = templates(server_and_client)
     s1 = template.federation["s1"]

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 
+@pytest.mark.slow
 def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     code = "import sys, proconsul.cli.agent.run, proconsul.app.agent; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()

@@ -38,6 +38,7 @@ async def read(client: AsyncClient) -> None:
 """
 
 
+@pytest.mark.slow
 def test_the_generated_files_are_current() -> None:
     expected = generate(describe())
     found = {path: path.read_text() for path in existing_files()}

@@ -12,6 +12,8 @@ import tomllib
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from proconsul.migration.differences import DIFFERENCES
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -55,6 +57,7 @@ def test_every_divergence_is_held_by_a_test() -> None:
     assert not stale, "entries that docs/reference/divergence.md does not have any more"
 
 
+@pytest.mark.slow
 def test_the_tests_exist() -> None:
     missing = [
         name

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ EXERCISE = {"leader.py", "test_leader.py"}
 """Files that the reader of CONTRIBUTING.md creates."""
 
 
+@cache
 def headings(page: Path) -> set[str]:
     """The anchors that GitHub makes of a page's headings."""
     titles = re.findall(r"(?m)^#+ (.+)$", page.read_text(encoding="utf-8"))
@@ -51,6 +53,7 @@ def test_the_picture_and_the_map_show_the_layers_of_the_import_contract() -> Non
     assert mapped == sorted(mapped, key=boxes.index)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PAGES)
 def test_links_lead_somewhere(name: str) -> None:
     page = ROOT / name

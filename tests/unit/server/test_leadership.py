@@ -121,6 +121,7 @@ async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> 
         await until(lambda: any(server.is_leader for server in others))
 
 
+@pytest.mark.slow
 async def test_a_server_that_cannot_establish_leadership_gives_it_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +148,7 @@ async def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
         assert server.is_leader
 
 
+@pytest.mark.slow
 async def test_servers_that_all_leave_do_not_wait_to_be_removed(tmp_path: Path) -> None:
     async with _three_servers(tmp_path, election_s=2.0) as (leader, others):
         leaving = asyncio.gather(*(server.leave() for server in (leader, *others)))

@@ -13,6 +13,7 @@ from proconsul.testing.agent import running_agent
 from tests.support.plugin_users import example, run_as_user
 
 
+@pytest.mark.slow
 def test_the_plugin_registers_itself_and_costs_other_tests_nothing(
     pytester: pytest.Pytester,
 ) -> None:

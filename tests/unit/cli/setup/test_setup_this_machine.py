@@ -225,6 +225,7 @@ def test_the_default_address_is_never_a_guess() -> None:
             host.default_address(table)
 
 
+@pytest.mark.slow
 async def test_an_interrupted_join_is_finished_with_the_same_use(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

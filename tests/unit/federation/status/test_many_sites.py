@@ -73,6 +73,7 @@ async def test_a_ship_that_is_there_shows_its_faults() -> None:
     assert roots(await sites.status()) == [("certificate-expired", "certificate/ship-000")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("total", SIZES)
 @pytest.mark.parametrize(
     ("relays", "here"),

@@ -309,6 +309,7 @@ async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
         assert "wrong-wan-address" in (await w.row())["Suspects"]
 
 
+@pytest.mark.slow
 async def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAuthority) -> None:
     async with world(authority) as w:
         delays_s = [0, 60]
@@ -393,6 +394,7 @@ async def test_remote_gateway_refuses(authority: TestAuthority) -> None:
         assert row["RemoteGateways"][0]["Hop"] == "dial"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 async def test_remote_servers_hang(authority: TestAuthority) -> None:
     """Their gateway accepts connections, which then get no response."""
@@ -403,6 +405,7 @@ async def test_remote_servers_hang(authority: TestAuthority) -> None:
         assert "timed out" in row["Reason"]
 
 
+@pytest.mark.slow
 async def test_servers_that_are_known_to_hang_are_not_waited_for_again(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -601,6 +604,7 @@ async def test_replication_in_the_report(authority: TestAuthority) -> None:
         assert public_json(report)["Healthy"] is True
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 async def test_everything_silent_still_ends_in_time(authority: TestAuthority) -> None:
     async with world(authority) as w:

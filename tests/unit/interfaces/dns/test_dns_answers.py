@@ -65,6 +65,7 @@ def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
     assert len(limited("web.service.consul", "SRV", tcp=True).rr) == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("edns", [512, 600, 1232, 4096])
 def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
@@ -241,6 +242,7 @@ def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch)
     assert [method for method, _ in agent.calls].count(methods.CATALOG_NODE_SERVICES) == 3
 
 
+@pytest.mark.slow
 def test_the_largest_answers_fit_into_a_datagram() -> None:
     lookup = DnsHarness(FakeAgent(web=fleet(4500)))
     for kind in ("A", "SRV"):

@@ -98,6 +98,7 @@ def test_handlers_read_only_declared_parameters() -> None:
     }  # those of all routes, and an old spelling
 
 
+@pytest.mark.slow
 def test_components_are_valid_schemas_and_example_bodies_conform_to_them() -> None:
     jsonschema_rs.meta.validate({"$defs": closed_description()["components"]["schemas"]})
     for operation in OPERATIONS:

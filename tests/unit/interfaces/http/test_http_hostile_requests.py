@@ -101,6 +101,7 @@ NESTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NESTED)
 def test_long_lists_and_maps_within_a_body_crash_no_handler(name: str) -> None:
     assert survives(*NESTED[name])

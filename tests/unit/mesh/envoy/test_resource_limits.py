@@ -94,6 +94,7 @@ def test_a_custom_listener_with_too_many_chains_is_left_out() -> None:
     assert "filter chains" in resources.problems[0]
 
 
+@pytest.mark.slow
 def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
     subsets = dict.fromkeys((f"v{number}" for number in range(300)), ())
     service = ExternalService(LinkedService(), LEAF, "tcp", _allowing(20), subsets)

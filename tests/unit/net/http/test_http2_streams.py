@@ -147,6 +147,7 @@ async def test_interim_streamed_and_bodiless_responses_are_translated(serve: Ser
         assert (await client.reply(stream)).body == b"/a|b"
 
 
+@pytest.mark.slow
 async def test_refused_and_slow_requests_close_only_their_own_streams(serve: Serve) -> None:
     async with serve(body_bytes_max=100) as (_, server, client):
         refused, large = (client.begin(b"PUT", path, end=False) for path in (b"/refuse", b"/a"))
@@ -188,6 +189,7 @@ async def test_a_connection_above_the_limit_gets_429(serve: Serve) -> None:
             await until(lambda: server.connections == 1)
 
 
+@pytest.mark.slow
 async def test_a_connection_is_idle_only_without_streams(serve: Serve) -> None:
     async with serve() as (world, server, client):
         stream = client.begin(b"GET", b"/wait")

@@ -68,6 +68,7 @@ class World:
         self.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fields",
     [

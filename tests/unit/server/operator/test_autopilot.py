@@ -268,6 +268,7 @@ async def test_errors_do_not_stop_autopilot(
     assert cluster.done[0] == ("promote", members[1].tags["id"])
 
 
+@pytest.mark.slow
 async def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -336,6 +337,7 @@ async def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> N
         assert cluster.done == done
 
 
+@pytest.mark.slow
 async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -362,6 +364,7 @@ async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
     assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
 
 
+@pytest.mark.slow
 async def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

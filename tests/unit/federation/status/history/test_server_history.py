@@ -82,6 +82,7 @@ async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_pa
                 )
 
 
+@pytest.mark.slow
 async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
     tmp_path: Path,
 ) -> None:
