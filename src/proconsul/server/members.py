@@ -200,8 +200,8 @@ class MemberReconciler:
                 add=self._raft_members.joined,
             )
             self._replacements.note(meta)
-            if context.store.metadata.get(k8s.DEPARTED_PODS, member.name).value:
-                await context.put_record(k8s.DEPARTED_PODS, None, member.name)
+            if context.store.metadata.get(k8s.DEPARTED_SERVERS, member.name.lower()).value:
+                await context.put_record(k8s.DEPARTED_SERVERS, None, member.name.lower())
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(
                 "member has a new node ID and takes over its name: member=%s old_id=%s id=%s",
@@ -219,19 +219,16 @@ class MemberReconciler:
             return
         # A server that died before this one could verify it appears as a client.
         await self._raft_members.gone(member.tags.get("id", ""))
-        await self._guarded(self._record_departed_pod, member.name)
+        await self._guarded(self._record_departure, member.name)
         await self._deregister(member.name, reason)
 
-    async def _record_departed_pod(self, node: str) -> None:
+    async def _record_departure(self, node: str) -> None:
         """Autopilot makes failed servers leave too, but their check has become critical before."""
         context = self._context
-        if (
-            context.config.agent_ca.enabled
-            and k8s.namespace_of_server(context.config.join_lan.retry_join)
-            and k8s.is_chart_node(node)
-            and reconcile.serf_status(context.store, node) == PASSING
-        ):
-            await context.put_record(k8s.DEPARTED_PODS, True, node)
+        listed = context.membership.current.members(context.datacenter, node.lower())
+        is_server = any(machine.is_server for machine in listed)
+        if is_server and reconcile.serf_status(context.store, node) == PASSING:
+            await context.put_record(k8s.DEPARTED_SERVERS, True, node.lower())
 
     async def _reaped(self, node: str) -> None:
         """Removes a node that gossip forgot while there was no leader. It may have been a server."""

@@ -17,6 +17,7 @@ from proconsul.domain.diagnosis.findings import (
 )
 from proconsul.domain.enrolment import namesakes
 from proconsul.domain.federation.remedies import (
+    GONE,
     NO_HELP,
     Action,
     Machines,
@@ -93,13 +94,20 @@ MACHINE_SILENT = Cause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
-    "A listed machine is off, has left, or has not started yet.",
+    "A listed machine is off or has not started yet, or a listed client has left.",
     investigate(
         "start it, give it a server's new address with `proconsul setup -via`, or revoke it"
         " with `proconsul machines revoke`"
     ),
     follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
     same_node=True,
+)
+SERVER_LEFT = Cause(
+    "server-left",
+    Component.MACHINE,
+    Severity.WARNING,
+    "A listed server has left gracefully. Leaving revokes nothing, so it may return.",
+    provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
 )
 MACHINE_LOCKED_OUT = Cause(
     "machine-locked-out",

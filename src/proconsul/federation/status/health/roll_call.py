@@ -10,10 +10,15 @@ import msgspec
 from proconsul.compat import capabilities
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
-from proconsul.domain.catalog.kubernetes import DEPARTED_PODS, is_chart_node, scaled_away
+from proconsul.domain.catalog.kubernetes import (
+    DEPARTED_SERVERS,
+    is_chart_node,
+    namespace_of_server,
+    scaled_away,
+)
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.diagnosis.causes import health
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, Severity
 from proconsul.domain.enrolment.machines import GATEWAY
 from proconsul.domain.federation import remedies
 from proconsul.domain.federation.membership_rows import ListedMachine
@@ -56,12 +61,17 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     leader = context.config.identity.node_name
     now_s = context.unix_ns() / 1e9
     absent = listed.keys() - alive.keys()
-    departed = {node for node in absent if context.store.metadata.get(DEPARTED_PODS, node).value}
-    for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
-        del listed[node]
+    departed = {node for node in absent if context.store.metadata.get(DEPARTED_SERVERS, node).value}
+    if namespace_of_server(context.config.join_lan.retry_join):
+        for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
+            del listed[node]
+        # The other pods leave at each restart, and have to return.
+        departed -= set(filter(is_chart_node, departed))
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
+        elif node in departed and machine.is_server:
+            rows = [_left(machine)]
         elif node in capable or not (node in alive or machine.retire_after_s):
             rows = [_silent(machine, node in alive, lan.local().address[0])]
         else:
@@ -74,8 +84,13 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
             found.append(_unlisted(context.datacenter, node))
     if (more := len(found) - FINDINGS_MAX) > 0:
         remedy = remedies.investigate("repair the others first")
+        found.sort(key=lambda row: not row.severity.is_fault)
         found[FINDINGS_MAX:] = [
-            health.UNCHECKED.found(f"{more} more machines have faults", remedy=remedy)
+            health.UNCHECKED.found(
+                f"{more} more machines have faults",
+                remedy=remedy,
+                severity=None if found[FINDINGS_MAX].severity.is_fault else Severity.WARNING,
+            )
         ]
     return found
 
@@ -118,6 +133,15 @@ def _unlisted(datacenter: str, node: str) -> Finding:
         f"the machine {node!r} is alive in gossip, but its servers do not list it",
         remedy=provided("you know that machine", remedies.enrol_again(datacenter, node))
         + provided("it does not belong", stop),
+    )
+
+
+def _left(machine: ListedMachine) -> Finding:
+    """A fault of the remaining quorum has its own finding."""
+    return health.SERVER_LEFT.found(
+        f"the server {machine.node} has left {machine.datacenter}, and its key is still valid",
+        datacenter=machine.datacenter,
+        node=machine.node,
     )
 
 
