@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from contextlib import suppress
 from pathlib import Path
 
 from proconsul.config.errors import SettingError
@@ -31,6 +32,9 @@ def resolve_node_id(config: AgentConfig) -> str:
 
 def _resolve(config: AgentConfig, path: Path) -> str:
     if config.node_id:
+        with suppress(OSError):  # A restart must not need space on the disk.
+            if regular_file.read(path) == config.node_id.encode():
+                return config.node_id
         atomic_file.write(path, config.node_id)
         return config.node_id
     try:

@@ -253,7 +253,8 @@ class Engine:
                 self.is_transferring = True
             except RaftError as reason:
                 log.debug("leadership stays here: %s", reason)
-            self.pump()
+        self.running().disk_filled(self.now())
+        self.pump()
 
     def _retry_write(self) -> None:
         self._retry = None

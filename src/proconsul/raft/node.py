@@ -24,6 +24,7 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
+from proconsul.raft.errors import WriteHeldUp
 from proconsul.raft.group_commit import GroupCommit
 from proconsul.raft.identity import RaftIdentity
 from proconsul.raft.loading import load
@@ -57,6 +58,7 @@ T = TypeVar("T")
 
 USUAL_LAG_S = 1.0
 """A state that is younger than this counts as current, so that a busy follower is not taken for stale."""
+CATCH_UP_POLL_S = 0.02
 PROPOSALS_MAX = 65536
 """How many calls of `apply` and `barrier` may be in progress."""
 
@@ -344,6 +346,21 @@ class RaftNode:
         """
         await self._propose(LogType.BARRIER, data, deadline, "barrier")
 
+    async def catch_up(self, deadline: float) -> None:
+        """Waits until the entries of earlier terms are applied here. Raises the same errors as `apply`.
+
+        Unlike `barrier`, it also succeeds on a sole voter whose disk is full.
+        """
+        try:
+            await self.barrier(deadline)
+        except (DiskFull, WriteHeldUp):
+            if not self._engine.running().is_sole_voter:
+                raise
+            while self.applied_index < self.durable_index:
+                if self._loop.time() > deadline:
+                    raise
+                await asyncio.sleep(CATCH_UP_POLL_S)
+
     def watch_barriers(self, callback: Callable[[int, bytes], None]) -> None:
         """Calls `callback(index, data)` whenever the state is exactly at a barrier. It must not raise."""
         self._applier.watch_barriers(callback)
@@ -426,6 +443,7 @@ class RaftNode:
         Writes wait until it is done. Returns when a quorum has the snapshot. Raises `RestoreUndecided` if
         that is unknown at the deadline. After any other `RaftError`, nothing has changed.
         """
+        self._check_disk_space()
         future: asyncio.Future[object] = self._future()
         with self._group_commit.held():
             await self._raft_loop.run(self._snapshotter.restore(index, source, future))

@@ -89,7 +89,7 @@ class LeaderRoutines:
         while True:
             try:
                 with timed(self._context.metrics, "consul.leader.barrier"):
-                    await self._raft.barrier(asyncio.get_running_loop().time() + BARRIER_S)
+                    await self._raft.catch_up(asyncio.get_running_loop().time() + BARRIER_S)
                 self._context.membership.refresh()  # a promotion in the log replaces these routines
                 is_empty = await lost_state.is_empty_primary(self._context)
                 if self.is_over:

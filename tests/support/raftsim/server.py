@@ -188,6 +188,8 @@ class SimServer:
         elif disk.full:
             self.read_only = True
             time.at(time.now + 0.2, self.life, self._sync)
+            self.core.disk_filled(self.now())
+            self.pump()
         else:
             self.read_only = False
             disk.write(self._writing)

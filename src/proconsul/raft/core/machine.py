@@ -140,10 +140,14 @@ class Raft:
             state.election_at = state.election_at or now
             self._elect_if_alone(now)
 
+    @property
+    def is_sole_voter(self) -> bool:
+        """True if no other server votes in the latest configuration."""
+        return [s.id for s in voters(self.state.members.latest)] == [self.state.local_id]
+
     def _elect_if_alone(self, now: float) -> None:
         state = self.state
-        is_alone = [s.id for s in voters(state.members.latest)] == [state.local_id]
-        if is_alone and (state.log.last_term, state.log.last_index) >= state.vote_floor:
+        if self.is_sole_voter and (state.log.last_term, state.log.last_index) >= state.vote_floor:
             self._campaign(now)
 
     def silences_s(self, now: float) -> list[float]:
@@ -421,6 +425,22 @@ class Raft:
         if self._leadership is not None:
             self._leadership.synced(durable)
         self._settle(now)
+
+    def disk_filled(self, now: float) -> None:
+        """Reports that a write waits for space. A sole voter then leads anyway, so that it can serve reads.
+
+        No other server can be elected without its log, so all its durable entries are committed. After a
+        crash it would use the same term again, so it sends nothing until its vote is durable.
+        """
+        state = self.state
+        if not self.is_sole_voter or state.members.latest_index > state.log.durable_index:
+            return
+        if (candidacy := self._candidacy) is not None:
+            state.hold_sends_seq = candidacy.seq
+            candidacy.votes.add(state.local_id)
+            self._settle(now)
+        if self._leadership is not None and state.log.durable_index > state.commit_index:
+            state.commit(state.log.durable_index)
 
     def get_timer(self) -> float | None:
         """Returns when `handle_timer` must be called; None if only an input can change anything."""

@@ -65,6 +65,8 @@ class RaftState:
         self.election_at: float | None = None
         self.voted_at = -inf
         """When this process last gave a new vote to another server."""
+        self.hold_sends_seq = 0
+        """No request leaves before the output with this number is durable; 0 once it is."""
         self.out = RaftOutput(1)
         self._unsynced: deque[list[int]] = deque()
         """[seq, last log index] of outputs that are not durable yet."""
@@ -207,7 +209,7 @@ class RaftState:
         """Queues a request. With `durable`, it leaves only after this output is durable."""
         rid = self.next_rid()
         send = Send(rid, server.id, server.address, request, channel)
-        (self.out.send_durable if durable else self.out.send).append(send)
+        (self.out.send_durable if durable or self.hold_sends_seq else self.out.send).append(send)
         return rid
 
     def reply(
@@ -235,6 +237,8 @@ class RaftState:
 
     def synced(self, seq: int) -> int:
         """Reports that all outputs up to `seq` are durable. Returns the durable log index."""
+        if seq >= self.hold_sends_seq:
+            self.hold_sends_seq = 0
         while self._unsynced and self._unsynced[0][0] <= seq:
             self.log.made_durable(self._unsynced.popleft()[1])
         return self.log.durable_index

@@ -1,0 +1,96 @@
+"""Innocent events that resemble a wrong disk or a copy need no operator."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+from tests.sim.federation.layouts import (
+    clients_in_both,
+    one_server,
+    starts_from,
+    three_servers,
+    two_datacenters,
+)
+from tests.support.simulation.by_hand import add_cluster, configure
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("datacenter", ["dc1", pytest.param("dc2", marks=pytest.mark.extended)])
+@starts_from(two_datacenters)
+def test_a_server_that_has_left_is_a_warning_and_may_return(
+    federation: Federation, datacenter: str
+) -> None:
+    old = federation.server(datacenter)
+    new = federation.add(datacenter, "new", "server,gateway")
+    federation.until(lambda: federation.has_all_voters(datacenter))
+    federation.until(new.status)
+    old.run("leave")
+    federation.until(lambda: "agent" not in old.running)
+    old.power_off()
+    others = [machine for machine in federation.machines.values() if machine is not old]
+    for _ in range(2):  # Gossip forgets the departure at the restart.
+        for server in others:
+            assert "WARNING (server-left)" in federation.until(server.status).output
+        for server in others:
+            server.restart()
+
+    old.power_on()
+    federation.until(lambda: federation.has_all_voters(datacenter))
+    assert "server-left" not in federation.until(new.status).output
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_a_server_that_returns_and_crashes_stays_critical(federation: Federation) -> None:
+    s1, _, s3 = federation.servers("dc1")
+    s3.run("leave")
+    federation.until(lambda: "agent" not in s3.running)
+    assert "server-left" in s1.status().output
+    s3.power_on()
+    federation.until(lambda: federation.has_all_voters("dc1"))
+    s3.power_off()
+    federation.sleep(30)
+    s1.run("force-leave s3")
+    federation.until(lambda: len(s1.get("/v1/status/peers")) == 2)
+    federation.sleep(5)
+    assert not s1.status()
+
+
+def restart_on_full_disk(server: Machine, *clients: Machine) -> None:
+    federation = server.federation
+    server.put("/v1/kv/kept", b"1")
+    for machine in server, *clients:
+        machine.power_off()
+        machine.is_disk_full = True
+        machine.power_on()
+    for pause_s in 5, 20:
+        federation.sleep(pause_s)
+        for machine in server, *clients:
+            assert machine.dig("consul.service.consul") == [server.address]
+            assert machine.get("/v1/kv/kept?raw") == 1
+            assert machine.get("/v1/kv/kept?raw&consistent") == 1
+            assert b"its disk is full" in machine.http("PUT", "/v1/kv/refused").body
+    for machine in server, *clients:
+        machine.is_disk_full = False
+    federation.until(lambda: server.put("/v1/kv/later"), 5)
+    assert server.get("/v1/kv/?keys") == ["kept", "later"]
+    federation.until(server.status)
+
+
+@starts_from(one_server)
+def test_a_sole_server_that_restarts_on_a_full_disk_serves_reads(federation: Federation) -> None:
+    restart_on_full_disk(federation["s1"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+@starts_from(clients_in_both)
+def test_a_site_that_restarts_on_full_disks_serves_reads(
+    federation: Federation, datacenter: str
+) -> None:
+    restart_on_full_disk(*federation.of(datacenter))
