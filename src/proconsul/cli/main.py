@@ -155,6 +155,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".operator.commands:list_peers",
         "Display the current Raft peer configuration",
     ),
+    "operator raft move": (
+        ".operator.move:run",
+        "Hands a server's vote to a copy of its data",
+    ),
     "operator raft recover": (
         ".machine.recover_quorum:run",
         "Gives up on lost servers, and continues from this one",

@@ -94,3 +94,18 @@ def test_a_site_that_restarts_on_full_disks_serves_reads(
     federation: Federation, datacenter: str
 ) -> None:
     restart_on_full_disk(*federation.of(datacenter))
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_a_moved_directory_votes_while_another_server_is_down(federation: Federation) -> None:
+    s1, s2, s3 = federation.servers("dc1")
+    s3.power_off()
+    federation.until(lambda: s1.put("/v1/kv/kept", b"1"))
+    s2.stop("agent")
+    old = s2.data.rename(s2.directory / "old")
+    shutil.copytree(old, s2.data)
+    s2.run(f"operator raft move -from {old} -to {s2.data}")
+    s1.restart()
+    s2.start("agent")
+    assert federation.until(lambda: s2.get("/v1/kv/kept?raw&consistent"), 30) == 1

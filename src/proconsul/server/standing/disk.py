@@ -43,11 +43,18 @@ class DiskRecord(Struct, frozen=True):
     """The reason why this directory must not be used again."""
     own_inode: str = ""
     """The inode of the record's file. Each write changes it, which reveals a restore in place."""
+    moved_to: str = ""
+    """The request of the copy to which `operator raft move` has given the vote. It implies `set_aside`."""
 
 
 def log_inode(directory: Path) -> str:
     """Returns a value that changes when the log's file is replaced by a copy, but not when it is moved."""
     return _inode(directory / "data.mdb")
+
+
+def identity(directory: Path) -> str:
+    """Returns a value that differs between copies of the directory, and changes with each `write`."""
+    return f"{log_inode(directory)}/{_inode(directory / FILE)}"
 
 
 def _inode(path: Path) -> str:
@@ -105,11 +112,16 @@ def set_aside(directory: Path) -> Path:
 def set_aside_if_marked(directory: Path) -> None:
     """Renames a directory that an earlier run has marked, unless it has a `peers.json` to recover from.
 
-    The new directory has only `JOIN_ONLY_FILE`. Raises `ConfigError`.
+    The new directory has only `JOIN_ONLY_FILE`. Raises `ConfigError`, also if the directory was moved.
     """
     record = read(directory)
     if record is None or not record.set_aside or (directory / "peers.json").exists():
         return
+    if record.moved_to:
+        raise ConfigError(
+            f"{directory} must not be used, because {record.set_aside}. Start the server with the new"
+            " data directory, and erase this one"
+        )
     try:
         target = set_aside(directory)
     except OSError as error:
