@@ -6,6 +6,7 @@ It asks at the agent's former addresses, where gossip shows its name or ID, and 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import random
 import secrets
@@ -18,13 +19,12 @@ from msgspec.structs import replace
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.copies import files
 from proconsul.cluster.copies.contest import Contest
-from proconsul.cluster.copies.exchange import ANY_CLAIM, ClaimExchange
+from proconsul.cluster.copies.exchange import ANY_CLAIM, ClaimExchange, identify
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.client.direct_dialer import DirectDialer
-from proconsul.runtime import atomic_file
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError, WireError
@@ -47,16 +47,15 @@ class FencedError(ProconsulError):
 
 
 class CopyGuard:
-    """Await `check` before the core starts, and `watch` afterwards."""
+    """Await `check_fence` and `check` before the core starts, and `watch` afterwards."""
 
     def __init__(self, config: AgentConfig, core: AgentCore, scope: TaskScope) -> None:
-        """Reads the data directory. Raises `FencedError` if it has a fence, and `OSError`."""
+        """Reads the data directory. Raises `OSError`."""
         self._config = config
         self._core = core
         self._scope = scope
         self._data_dir = None if config.dev_mode else config.data_path
-        if self._data_dir and (reason := files.read_fence(self._data_dir)) is not None:
-            raise self._error(reason)
+        self._fence = files.read_fence(self._data_dir) if self._data_dir else None
         addresses = config.addresses
         rpc_port = addresses.rpc_advertise[1] if config.server else 0
         address = AgentAddress(*addresses.serf_lan_advertise, rpc_port)
@@ -65,6 +64,7 @@ class CopyGuard:
         self._saved: files.LastRun | None = None
         is_enrolled = config.agent_ca.enabled
         secret = core.tls.key_pem if is_enrolled and core.tls else self._record.secret
+        self._key_digest = hashlib.sha256(secret.encode()).hexdigest() if is_enrolled else ""
         self._contest = Contest(own, secret.encode(), time.monotonic, is_enrolled=is_enrolled)
         dialer = DirectDialer(core.tls, config.domain, addresses.rpc_bind[0])
         self._exchange = ClaimExchange(config.datacenter, dialer, core.lan)
@@ -79,6 +79,21 @@ class CopyGuard:
         """The IP addresses from which this agent has moved lately."""
         return {address.host for address in self._record.former}
 
+    async def check_fence(self) -> None:
+        """Raises `FencedError` if an earlier run was fenced, unless one of the two has a new identity.
+
+        Silence lifts no fence, because the original may be rebooting. A server's data and a shared key
+        remain copies whatever the original does.
+        """
+        fence = self._fence
+        if fence is None or not fence.covers(self._contest.own, self._key_digest):
+            return
+        if fence.original and not (self._config.server or self._key_digest):
+            other = await identify(self._core.lan, fence.original.address)
+            if other and not replace(fence, original=other).covers(self._contest.own):
+                return
+        raise self._error(fence.reason)
+
     async def check(self) -> None:
         """Returns within `QUERY_S` unless an earlier copy responds. Then it raises `FencedError`."""
         pending = set(self._query(self._record.former))
@@ -88,6 +103,9 @@ class CopyGuard:
                 while pending and (self._record.is_moved or len(self._unasked) == unasked):
                     _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         await self._enforce()
+        if self._fence is not None:
+            log.info("the fence is lifted, because this machine has an identity of its own now")
+            await self._lift_fence()
         if not (self._config.server or self._record.former):
             self._unasked = []  # it is the copy that keeps asking, and gossip shows a conflict
         self._contest.mark_started()
@@ -192,10 +210,9 @@ class CopyGuard:
             return
         reason = f"it is a copy of {winner.node}, which was already running at {winner.address}"
         if self._data_dir:
+            fence = files.IdentityFence(reason, winner, self._key_digest)
             try:
-                await asyncio.to_thread(
-                    atomic_file.write, self._data_dir / files.FENCE_FILE, reason
-                )
+                await asyncio.to_thread(files.write_fence, self._data_dir, fence)
             except OSError as error:
                 log.error("the fence will not outlast a restart, so keep this agent off: %s", error)
         raise self._error(reason)
@@ -204,7 +221,10 @@ class CopyGuard:
         losers = self._contest.losers
         for address in sorted({str(losers.popleft().address) for _ in range(len(losers))}):
             log.warning("a copy of this machine was fenced, erase it: address=%s", address)
-        if self._data_dir:  # the other process may have been started in this very directory
+        await self._lift_fence()  # the other process may have been started in this very directory
+
+    async def _lift_fence(self) -> None:
+        if self._data_dir:
             with suppress(OSError):
                 await asyncio.to_thread((self._data_dir / files.FENCE_FILE).unlink)
 

@@ -138,6 +138,7 @@ class _Process:
         self._handle_signals()
         try:
             copies = self._copies = CopyGuard(config, core, self._scope)
+            await copies.check_fence()
             services, checks = build.definitions(config)
             await self._start_audit(agent)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):

@@ -196,6 +196,50 @@ def test_one_link_ends_a_second_quorum_that_began_in_a_partition(federation: Fed
     assert not is_fenced(original)
 
 
+def small_by_hand(federation: Federation) -> None:
+    add_cluster(federation, "s")
+
+
+@pytest.mark.parametrize("change", ["copy", "copy of 0.2.0", "original"])
+@starts_from(small_by_hand)
+def test_a_fence_ends_when_the_identities_differ(federation: Federation, change: str) -> None:
+    original = federation["sc"]
+    copy = original.clone()
+    copy.name = "other"
+    configure(copy, node_name=copy.name)
+    federation.until(lambda: is_fenced(copy), 5)
+    if change == "copy of 0.2.0":
+        (copy.data / "fenced").write_text("it is a copy of sc")
+    original.power_off()
+    copy.power_on()
+    federation.sleep(5)
+    assert is_fenced(copy)
+
+    ((original if change == "original" else copy).data / "node-id").unlink()
+    original.power_on()
+    federation.sleep(3)
+    copy.power_on()
+    federation.until(lambda: copy.is_ready() and original.is_ready())
+    assert not (copy.data / "fenced").exists()
+
+
+@pytest.mark.slow
+@starts_from(server_and_client)
+def test_an_enrolled_copy_is_fenced_until_it_has_its_own_key(federation: Federation) -> None:
+    copy = federation["c1"].clone()
+    copy.power_on()
+    federation.until(lambda: is_fenced(copy), 5)
+    federation["c1"].power_off()
+    (copy.data / "node-id").unlink()
+    copy.power_on()
+    federation.sleep(5)
+    assert is_fenced(copy)
+    other = federation.add("dc1", "other", "client")
+    (copy.data / "fenced").rename(other.data / "fenced")
+    other.restart()
+    federation.until(other.is_ready, 10)
+
+
 def configured_by_hand(federation: Federation) -> None:
     add_cluster(federation, "s", 3)
 

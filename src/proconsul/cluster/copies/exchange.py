@@ -9,7 +9,7 @@ import asyncio
 from contextlib import suppress
 
 from proconsul.domain.base import decode, encode
-from proconsul.domain.operator.copies import AgentAddress, SignedClaim
+from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.client.connection import PooledConnection
@@ -68,6 +68,15 @@ class ClaimExchange:
             return (decode(await self._lan.request(to, encode(claim), deadline), SignedClaim),)
         except (ProconsulError, TimeoutError, ValueError):
             return None
+
+
+async def identify(lan: GossipPool, address: AgentAddress) -> IdentityClaim | None:
+    """Returns the unproven claim of the agent at this address, or None without a response."""
+    deadline = asyncio.get_running_loop().time() + QUERY_S
+    with suppress(ProconsulError, TimeoutError, ValueError):
+        data = await lan.request((address.host, address.gossip_port), ANY_CLAIM, deadline)
+        return decode(decode(data, SignedClaim).body, IdentityClaim)
+    return None
 
 
 async def introduce(lan: GossipPool, first: Address, second: Address) -> None:

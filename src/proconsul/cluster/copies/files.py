@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim
 from proconsul.runtime import atomic_file, regular_file
+from proconsul.util.gocase import go_lower
 
 LAST_RUN_FILE = "last-run.json"
 FENCE_FILE = "fenced"
@@ -33,15 +34,29 @@ class LastRun(GoStruct, frozen=True):
     """True if the run before had another address."""
 
 
+class IdentityFence(GoStruct, frozen=True):
+    """Keeps this machine from starting with the identity of another one."""
+
+    reason: str
+    original: IdentityClaim | None = None
+    """None if it is unknown. The fence then covers every identity."""
+    key_digest: str = ""
+    """With the managed CA, the SHA-256 of the private key that both machines have."""
+
+    def covers(self, claim: IdentityClaim, key_digest: str = "") -> bool:
+        """Returns True if a process with this claim and key would have the original's identity."""
+        if self.original is None:
+            return True
+        has_id = claim.node_id.lower() == self.original.node_id.lower()
+        if key_digest and self.key_digest:  # A server's ID has a vote, whatever its key is.
+            return key_digest == self.key_digest or (has_id and bool(claim.address.rpc_port))
+        return has_id or go_lower(claim.node) == go_lower(self.original.node)
+
+
 def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     """Returns the record for this start. A machine with a new name and a new ID gets a new secret."""
     fresh = LastRun(secrets.token_hex(32), own.node, own.node_id, own.address)
-    if data_dir is None:
-        return fresh
-    try:
-        data = regular_file.read(data_dir / LAST_RUN_FILE)
-        last: LastRun = msgspec.json.decode(data, type=prepared(LastRun))
-    except (OSError, ValueError, msgspec.DecodeError):
+    if data_dir is None or (last := _read_last_run(data_dir)) is None:
         return fresh
     former = tuple(row for row in (last.address, *last.former) if str(row) != str(own.address))
     is_same = last.node == own.node or last.node_id == own.node_id
@@ -54,23 +69,44 @@ def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     )
 
 
+def _read_last_run(data_dir: Path) -> LastRun | None:
+    try:
+        data = regular_file.read(data_dir / LAST_RUN_FILE)
+        last: LastRun = msgspec.json.decode(data, type=prepared(LastRun))
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+    return last
+
+
 def save(data_dir: Path, record: LastRun) -> None:
     """Writes the record for the next start atomically. Raises `OSError`."""
     atomic_file.write(data_dir / LAST_RUN_FILE, msgspec.json.encode(record).decode())
 
 
-def read_fence(data_dir: Path) -> str | None:
-    """Returns the text of the fence file, or None if this machine is not fenced. Raises `OSError`."""
+def write_fence(data_dir: Path, fence: IdentityFence) -> None:
+    """Writes the fence atomically. Raises `OSError`."""
+    atomic_file.write(data_dir / FENCE_FILE, msgspec.json.encode(fence).decode())
+
+
+def read_fence(data_dir: Path) -> IdentityFence | None:
+    """Returns the fence, or None if there is none. Raises `OSError`."""
     try:
-        return regular_file.read(data_dir / FENCE_FILE).decode("utf-8", "replace").strip()
+        data = regular_file.read(data_dir / FENCE_FILE)
     except FileNotFoundError:
         return None
+    try:
+        fence: IdentityFence = msgspec.json.decode(data, type=prepared(IdentityFence))
+    except (ValueError, msgspec.DecodeError):  # 0.2.0 writes only the reason.
+        last = _read_last_run(data_dir)
+        original = IdentityClaim(last.node, last.node_id, last.address, "") if last else None
+        return IdentityFence(data.decode("utf-8", "replace").strip(), original)
+    return fence
 
 
 def remedy(data_dir: Path | None) -> str:
     """Returns what the operator of a fenced machine should do."""
     lift = f"delete {data_dir / FENCE_FILE} and " if data_dir else ""
     return (
-        "erase this machine, or set it up anew under another name. If the other one is gone for good,"
-        f" {lift}start the agent. See {RUNBOOK}"
+        "erase this machine, or set it up anew with another name and node ID. If the other one is gone for"
+        f" good, {lift}start the agent. See {RUNBOOK}"
     )

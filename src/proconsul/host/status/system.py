@@ -107,7 +107,8 @@ def _incidents(machine: Installed) -> Iterator[tuple[Path, str]]:
 
 def _fence(machine: Installed) -> str | None:
     with suppress(OSError), host.as_owner(machine.directory):
-        return copies.read_fence(Path(machine.config.data_dir))
+        if fence := copies.read_fence(Path(machine.config.data_dir)):
+            return fence.reason
     return None
 
 
