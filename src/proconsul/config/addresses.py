@@ -8,7 +8,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from proconsul.config import sockaddr
-from proconsul.config.errors import SettingError
+from proconsul.config.errors import MissingAddressError, SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.schema import SETTINGS
 from proconsul.settings.network import Addresses, ListenAddress, Ports
@@ -32,6 +32,14 @@ class AddressBuilder(Struct, frozen=True):
     def fail(self, key: str, message: str, remedy: str) -> SettingError:
         return self.merged.error(key, message, remedy)
 
+    def _unmatched(self, key: str, message: str) -> MissingAddressError:
+        return MissingAddressError(
+            f"{key}: {message}",
+            key=key,
+            source=self.merged.origin(key),
+            remedy="Connect the network, or correct the template",
+        )
+
     def expand_strings(self, key: str) -> tuple[str, ...]:
         """Returns a list whose items may be templates. They need not be addresses."""
         out: list[str] = []
@@ -47,6 +55,8 @@ class AddressBuilder(Struct, frozen=True):
 
         try:
             return sockaddr_functions.expand(text, self.interfaces)
+        except sockaddr_functions.TooFewInterfacesError as error:
+            raise self._unmatched(key, f'error parsing "{text}": {error}') from None
         except (ValueError, OSError) as error:
             raise self.fail(
                 key, f'{key}: error parsing "{text}": {error}', "Give a literal address"
@@ -119,6 +129,8 @@ class AddressBuilder(Struct, frozen=True):
 
     def _bind(self) -> str:
         found = self.many("bind_addr")
+        if not found and "{{" in (template := self.merged.get("bind_addr", "")):
+            raise self._unmatched("bind_addr", f"no address of this machine matches {template}")
         if not found:
             raise self.fail("bind_addr", "bind_addr cannot be empty", "Give an IP address")
         if len(found) > 1:
@@ -159,7 +171,9 @@ class AddressBuilder(Struct, frozen=True):
                 f"Error detecting {kind} address: {error}", key="advertise_addr", remedy=remedy
             ) from None
         if not found:
-            raise SettingError(f"No {kind} address found", key="advertise_addr", remedy=remedy)
+            raise MissingAddressError(
+                f"No {kind} address found", key="advertise_addr", remedy=remedy
+            )
         if len(found) > 1:
             raise SettingError(
                 f"Multiple {kind} addresses found. Please configure one with 'bind' and/or"

@@ -25,3 +25,7 @@ class SettingError(ConfigError):
         """Returns an error that also shows these, one on each further line."""
         remedy = "\n".join([self.remedy, *map(str, others)])
         return SettingError(self.message, key=self.key, source=self.source, remedy=remedy)
+
+
+class MissingAddressError(SettingError):
+    """A setting needs an address that this machine lacks. The network may not be up yet."""

@@ -179,9 +179,15 @@ def unique(attribute: str, interfaces: Interfaces) -> Interfaces:
     ]
 
 
+class TooFewInterfacesError(ValueError):
+    """A template skips more addresses than this machine has at present."""
+
+
 def _offset(offset: int | str, interfaces: Interfaces) -> Interfaces:
     if abs(int(offset)) > len(interfaces):
-        raise ValueError(f"offset {offset} exceeds the number of interfaces ({len(interfaces)})")
+        raise TooFewInterfacesError(
+            f"offset {offset} exceeds the number of interfaces ({len(interfaces)})"
+        )
     return interfaces[int(offset) :]
 
 

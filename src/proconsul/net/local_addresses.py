@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from contextlib import suppress
 from functools import lru_cache
@@ -60,3 +61,14 @@ def can_bind(host: str) -> bool:
         except OSError:
             return False
     return True
+
+
+def is_unassigned(host: str) -> bool:
+    """Returns True if binding the IP address fails only because no interface has it at present."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False

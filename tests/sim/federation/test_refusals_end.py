@@ -14,7 +14,6 @@ from tests.sim.federation.layouts import (
     three_servers,
     two_datacenters,
 )
-from tests.support.simulation.by_hand import add_cluster, configure
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 

@@ -9,6 +9,7 @@ import syslog
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION, VERSION
+from proconsul.cli.agent.address_wait import load_with_addresses
 from proconsul.cli.command import command, err, out
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -29,12 +30,14 @@ def run(parsed: Parsed) -> int:
     $ proconsul agent -config-dir /etc/consul.d
     """
     try:
-        config, warnings = load_config(parsed.argv)
+        if (loaded := load_with_addresses(parsed.argv, _warn)) is None:
+            return 0
+        config, warnings = loaded
         node_id = resolve_node_id(config)
     except (ConfigError, OSError) as error:
         raise CommandError(_at(syslog.LOG_ERR, f"==> {error}")) from None
     for warning in warnings:
-        out(_at(syslog.LOG_WARNING, f"==> {warning}"))
+        _warn(warning)
     out("==> Starting Consul agent...")
     out(banner(config, node_id))
     out("\n==> Log data will now stream in as it occurs:\n")
@@ -45,6 +48,10 @@ def run(parsed: Parsed) -> int:
     from proconsul.app.agent import run as run_agent
 
     return run_agent(replace(config, node_id=node_id), warnings)
+
+
+def _warn(text: str) -> None:
+    out(_at(syslog.LOG_WARNING, f"==> {text}"))
 
 
 def _at(priority: int, text: str) -> str:
