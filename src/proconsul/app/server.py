@@ -131,7 +131,8 @@ class Server:
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
         await self.port.start()
         known = latest_lineage(membership.current, self.context.datacenter)
-        has_log = await asyncio.to_thread(self._consensus.disk.prepare, known)
+        own_id = self.config.identity.node_id
+        has_log = await self._consensus.disk.prepare(known, own_id, self._cluster.poll)
         await self.standing.load(has_state=has_log and takeover is None)
         await self.raft.start()
         begin = partial(lost_state.begin_alone, self.context, self.standing, self._scope)

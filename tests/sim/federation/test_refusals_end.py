@@ -108,3 +108,59 @@ def test_a_moved_directory_votes_while_another_server_is_down(federation: Federa
     s1.restart()
     s2.start("agent")
     assert federation.until(lambda: s2.get("/v1/kv/kept?raw&consistent"), 30) == 1
+
+
+def write_peers(server: Machine, listed: list[Machine]) -> None:
+    peers = [
+        {"id": (peer.data / "node-id").read_text(), "address": f"{peer.address}:8300"}
+        for peer in listed
+    ]
+    (server.data / "raft/peers.json").write_text(json.dumps(peers))
+
+
+@pytest.mark.parametrize(
+    "situation",
+    [
+        pytest.param("healthy", marks=pytest.mark.slow),
+        pytest.param("third is off", marks=pytest.mark.slow),
+        "cut off",
+    ],
+)
+@starts_from(three_servers)
+def test_a_follower_with_a_peers_file_of_all_three_rejoins(
+    federation: Federation, situation: str
+) -> None:
+    leader = federation.leader("dc1")
+    follower, third = (server for server in federation.servers("dc1") if server is not leader)
+    leader.put("/v1/kv/kept", b"1")
+    follower.power_off()
+    write_peers(follower, [leader, follower, third])
+    if situation == "third is off":
+        third.power_off()
+    elif situation == "cut off":
+        federation.cut([follower], [leader, third])
+    follower.power_on()
+    federation.sleep(10)
+    federation.heal()
+    assert federation.until(lambda: follower.get("/v1/kv/kept?raw&consistent"), 60) == 1
+    assert "generation = 0" in follower.run("info")
+    assert any(follower.data.glob("raft.set-aside-*")) == (situation == "cut off")
+    assert (follower.data / "raft/peers.json.refused").exists() == (situation != "cut off")
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_an_empty_server_with_a_peers_file_joins_the_recovery(federation: Federation) -> None:
+    s1, s2, s3 = federation.servers("dc1")
+    s1.put("/v1/kv/kept", b"1")
+    federation.sleep(1)
+    s1.power_off()
+    s3.power_off()
+    s2.lose_state()
+    s2.power_on()
+    federation.sleep(3)
+    for server in s1, s2:
+        server.power_off()
+        write_peers(server, [s1, s2])
+        server.power_on()
+    assert federation.until(lambda: s2.get("/v1/kv/kept?raw&consistent"), 60) == 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable
 from functools import partial
@@ -32,6 +33,7 @@ from proconsul.server.operator import peers_file
 from proconsul.server.readiness import Readiness
 from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.standing.disk import set_aside_if_marked
+from proconsul.server.standing.poll import ServerPoll
 from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port, parse_host_port
@@ -122,12 +124,14 @@ class RaftDisk:
         self.store: RaftStore = LmdbStore(directory) if directory else MemoryStore()
         self.snapshots = FileSnapshotStore(directory) if directory else MemorySnapshotStore()
 
-    def prepare(self, known: Lineage) -> bool:
-        """Obeys `peers.json`, and returns True if there is any state. It blocks."""
+    async def prepare(self, known: Lineage, own_id: str, poll: ServerPoll) -> bool:
+        """Obeys or refuses `peers.json`, and returns True if there is any state."""
         if self.directory is None:
             return False
-        peers_file.obey(self.directory, self.store, self.snapshots, known)
-        return has_state(self.store, self.snapshots)
+        files = self.directory, self.store, self.snapshots
+        await peers_file.refuse_if_needless(*files, own_id, poll)
+        await asyncio.to_thread(peers_file.obey, *files, known)
+        return await asyncio.to_thread(has_state, self.store, self.snapshots)
 
 
 class _RaftPeers:

@@ -6,6 +6,7 @@ Consul could be mistaken for an order. The file is deleted as soon as it has bee
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import time
@@ -16,14 +17,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.raft.core.membership import check
+from proconsul.domain.operator.standing import COPIED, INTACT, StandingReport
+from proconsul.raft.core.membership import check, voters
 from proconsul.raft.core.types import HardState, RaftError, RaftOutput, SnapshotMeta
-from proconsul.raft.recovery import last_members, recover
+from proconsul.raft.recovery import has_state, last_members, recover
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import RaftStore
 from proconsul.runtime import atomic_file
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.standing import disk
+from proconsul.server.standing import disk, rules
+from proconsul.server.standing.poll import ServerPoll
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
@@ -66,6 +69,43 @@ def write_alone(directory: Path, server_id: str, address: str) -> None:
     )
 
 
+async def refuse_if_needless(
+    directory: Path, store: RaftStore, snapshots: FileSnapshotStore, own_id: str, poll: ServerPoll
+) -> None:
+    """Renames a `peers.json` that would only take this server out of a running quorum.
+
+    Await it before `obey`. Raises `ProconsulError` and `OSError`.
+    """
+    peers = directory / "peers.json"
+    if not await asyncio.to_thread(_is_in_force, peers):
+        return
+    wanted = await asyncio.to_thread(_read, peers, store, snapshots)
+    partners = {server.id for server in voters(wanted)} - {own_id}
+    record = await asyncio.to_thread(disk.read, directory)
+    if not partners or record is None or record.set_aside:
+        return
+    is_intact = record.inode == await asyncio.to_thread(disk.log_inode, directory)
+    own = StandingReport(own_id, lineage=record.lineage, disk=INTACT if is_intact else COPIED)
+    others = await poll.query_all(server.address for server in wanted.servers)
+    if partner := rules.partner_with_quorum(own, others, partners):
+        reason = (
+            f"{partner.name} is running without it, and a majority of the voters responds. To remove a"
+            " server, run `proconsul operator raft remove-peer`. To recover anyway, stop all servers first"
+        )
+        await asyncio.to_thread(_refuse, peers, reason)
+
+
+def _is_in_force(peers: Path) -> bool:
+    return peers.exists() and peers.with_name("peers.info").exists()
+
+
+def _refuse(peers: Path, reason: str) -> None:
+    """Renames the file durably, or a later start might obey it."""
+    target = peers.replace(peers.with_name("peers.json.refused"))
+    atomic_file.sync_directory(peers.parent)
+    log.error("peers.json was not applied, and is now %s, because %s", target, reason)
+
+
 def obey(
     directory: Path, store: RaftStore, snapshots: FileSnapshotStore, known: Lineage | None = None
 ) -> None:
@@ -86,6 +126,11 @@ def obey(
             return
         log.info("found peers.json file, recovering Raft configuration...")
         configuration = _read(peers, store, snapshots)
+        if len(voters(configuration)) > 1 and not has_state(store, snapshots):
+            reason = "it had a peers.json, but no state to recover from"
+            atomic_file.replace(directory / disk.JOIN_ONLY_FILE, reason)
+            _refuse(peers, "this server has no state. It fetches that of the other servers")
+            return
         try:
             record = disk.read(directory) or disk.DiskRecord()
             index = recover(RaftFsm(), store, snapshots, configuration)

@@ -241,6 +241,10 @@ class Standing:
         has_managed_ca = self._context.config.agent_ca.enabled
         if other := rules.successor(own, self.others, has_managed_ca=has_managed_ca):
             self.set_aside(f"the cluster was recovered without it, as {other.name} reports")
+        elif other := rules.leader_despite_recovery(own, self.others):
+            self.set_aside(
+                f"the other servers of its peers.json went on with the leader {other.name}"
+            )
         elif other := await self._bypassed(own):
             self.set_aside(f"its disk is from before {other.name} saw the servers change")
         elif other := rules.usurper(own, self.others):

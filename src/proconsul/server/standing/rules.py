@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -92,6 +92,46 @@ def successor(
         is_related = has_managed_ca or (ours.cluster and theirs.cluster) or other.id in ids
         if is_related and theirs.supersedes(ours) and has_had_leader(other):
             return other
+    return None
+
+
+def partner_with_quorum(
+    own: StandingReport, others: Sequence[StandingReport], partners: Collection[str]
+) -> StandingReport | None:
+    """Returns a server that shows a `peers.json` to be needless. `partners` are its other voters' IDs.
+
+    That server has not applied the file, and has a quorum if this one does not apply it either.
+    """
+    if any(lineage_of(row).supersedes(lineage_of(own)) for row in others):
+        return None
+    # Consul does not show whether it has applied the file.
+    peers = [row for row in others if row.lineage and row.shares_history(own)]
+    fit = {row.id for row in (own, *peers) if row.disk == INTACT and not row.is_quarantined}
+    for other in peers:
+        voters = {row.id for row in _voters(other.servers)}
+        if other.id in partners and 2 * len(voters & fit) > len(voters):
+            return other
+    return None
+
+
+def leader_despite_recovery(
+    own: StandingReport, others: Sequence[StandingReport]
+) -> StandingReport | None:
+    """Returns the leader of an earlier generation, if this server's recovery cannot succeed beside it.
+
+    The new generation has never had a leader, and each of its quorums needs a follower of that one. That
+    leader's log is not behind ours, so nothing committed is given up.
+    """
+    ours = lineage_of(own)
+    known = [row for row in (own, *others) if row.lineage]
+    if any(has_had_leader(row) for row in known if lineage_of(row).history == ours.history):
+        return None
+    earlier = [row for row in known if ours.supersedes(lineage_of(row))]
+    for leader in earlier:
+        followers = (row for row in earlier if row.leader == leader.address)
+        is_current = leader.leads and leader.position >= own.position
+        if is_current and _intersects_quorums(followers, own.servers):
+            return leader
     return None
 
 
