@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
+import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -65,3 +67,41 @@ def test_only_the_fence_keeps_both_sides_from_granting_the_lock(tmp_path: Path) 
         (copy.path / "data/fenced").unlink()
         copy.start()
         assert acquire(other), "the control: without its fence, the copy completes a second quorum"
+
+
+def test_a_needless_peers_file_an_image_and_a_planned_move_cost_nothing(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        first = agents.server(OURS, "s1", bootstrap_expect=3)
+        for name in ("s2", "s3"):
+            agents.server(OURS, name, bootstrap_expect=3, retry_join=[first.address])
+        until(lambda: first.get("/v1/operator/autopilot/health")["FailureTolerance"] == 1)
+        address = until(first.leader)
+        other, follower, leader = sorted(agents.all, key=lambda s: s.address in address)
+        data = follower.path / "data"
+
+        follower.stop()
+        (data / "raft/peers.json").write_text(json.dumps(leader.get("/v1/status/peers")))
+        follower.start()
+        until(lambda: follower.put("/v1/kv/first"))
+        assert "peers.json was not applied" in follower.log()
+
+        client = agents.make(OURS, "c1", retry_join=[first.address]).start()
+        until(client.leader)
+        image = agents.make(OURS, "c2", retry_join=[first.address])
+        shutil.copytree(client.path / "data", image.path / "data")
+        assert image.start().wait_exit() == os.EX_CONFIG
+        (image.path / "data/node-id").unlink()
+        image.start()
+        until(lambda: image.get("/v1/catalog/node/c2"))
+
+        other.stop()
+        follower.stop()
+        old = data.rename(follower.path / "old")
+        shutil.copytree(old, data)
+        subprocess.run(
+            [*OURS, "operator", "raft", "move", f"-from={old}", f"-to={data}"], check=True
+        )
+        assert follower.start(f"-data-dir={old}").wait_exit() == 1
+        assert "has given its vote to a copy" in follower.log()
+        follower.start()
+        until(lambda: follower.put("/v1/kv/second"))

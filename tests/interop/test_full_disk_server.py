@@ -61,7 +61,9 @@ def test_a_full_disk_stops_writes_alone_and_loses_nothing(disk: Path, tmp_path: 
     agents = Agents(tmp_path)
     acknowledged: dict[str, bytes] = {}
     try:
-        agent = ready(agents.server(OURS, "one", data_dir=str(disk / "data")))
+        # A configured ID is also kept in a file.
+        node_id = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
+        agent = ready(agents.server(OURS, "one", data_dir=str(disk / "data"), node_id=node_id))
         for number in range(20):
             assert _put(agent, number, acknowledged)[0] == 200
         filler = _fill(disk)
@@ -94,6 +96,7 @@ def test_a_full_disk_stops_writes_alone_and_loses_nothing(disk: Path, tmp_path: 
             assert status == 200 or b"disk is full" in body, body
         assert "raft halted" not in agent.log()
         agent.stop()
+        _fill(disk)
         agent.start()
         until(lambda: _holds(agent, acknowledged))
         filler.unlink()

@@ -111,6 +111,36 @@ def test_servers_that_all_move_to_new_disks_do_not_wait_for_a_removed_one() -> N
     write(world)
 
 
+@pytest.mark.parametrize("is_alone", [True, False])
+def test_only_a_sole_voter_leads_on_a_full_disk_and_it_sends_nothing(is_alone: bool) -> None:
+    world, server, first, second = cluster()
+    for other in (first, second) if is_alone else (first,):
+        change(server, ConfigurationChange.DEMOTE_VOTER, other)
+    write(world)
+    server.disk.full = True
+    server.propose(b"set key  unwritten", lambda _result: None)
+    isolate(second)
+    for _ in range(2):
+        server.crash()
+        server.boot()
+        world.time.run(SETTLE_S)
+        assert world.leaders() == ([server] if is_alone else [])
+        assert server.values.get("key") == (b"kept" if is_alone else None)
+    server.disk.full = False
+    assert_heals(world)
+
+
+def test_a_leader_of_two_that_moves_during_its_own_removal_completes_it() -> None:
+    world, leader, follower, removed = cluster()
+    removed.crash()
+    change(leader, ConfigurationChange.REMOVE_SERVER, removed)
+    isolate(leader)
+    change(leader, ConfigurationChange.REMOVE_SERVER, leader)
+    world.network.cut.clear()
+    restart_with(leader, "copied disk")
+    assert world.leaders() == [follower]
+
+
 def test_it_is_a_known_limit_that_a_witness_may_have_missed_a_new_voter() -> None:
     world, leader, witness, added = cluster()
     change(leader, ConfigurationChange.DEMOTE_VOTER, added)

@@ -200,7 +200,14 @@ def small_by_hand(federation: Federation) -> None:
     add_cluster(federation, "s")
 
 
-@pytest.mark.parametrize("change", ["copy", "copy of 0.2.0", "original"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "copy",
+        pytest.param("copy of 0.2.0", marks=pytest.mark.slow),
+        pytest.param("original", marks=pytest.mark.slow),
+    ],
+)
 @starts_from(small_by_hand)
 def test_a_fence_ends_when_the_identities_differ(federation: Federation, change: str) -> None:
     original = federation["sc"]

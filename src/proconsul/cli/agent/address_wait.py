@@ -7,13 +7,16 @@ import itertools
 import signal
 from collections.abc import Callable, Sequence
 
+from proconsul.config import sockaddr
 from proconsul.config.addresses import is_any
 from proconsul.config.errors import MissingAddressError
 from proconsul.config.load import Loaded, load_config
 from proconsul.net.local_addresses import is_unassigned
 from proconsul.runtime import systemd
 from proconsul.runtime.time_limit import wait_for_event
+from proconsul.settings.agent import AgentConfig
 
+_LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 POLL_S = 1.0
 POLLS_PER_REPORT = 60
 BOOT_POLLS = 30
@@ -58,6 +61,11 @@ async def _wait(argv: Sequence[str], report: Callable[[str], None]) -> Loaded | 
 def _load(argv: Sequence[str]) -> Loaded:
     loaded = load_config(argv)
     own = loaded.config.addresses
+    if _is_stranded(loaded.config):
+        raise MissingAddressError(
+            "this machine has only a loopback address, which the agents in retry_join cannot reach",
+            remedy="Connect the network, or set bind_addr",
+        )
     listeners = {
         "bind_addr": (own.rpc_bind,) if loaded.config.server else (),
         "bind_addr or serf_lan": (own.serf_lan_bind,),
@@ -72,3 +80,14 @@ def _load(argv: Sequence[str]) -> Loaded:
                     remedy=f"If its address has changed, correct {setting}, or run `proconsul setup` again",
                 )
     return loaded
+
+
+def _is_stranded(config: AgentConfig) -> bool:
+    """Without any network, the default address is loopback, as in Consul. That suits only one machine."""
+    own = config.addresses
+    return (
+        is_any(own.bind)
+        and own.advertise.startswith(_LOOPBACK)
+        and not all(entry.startswith(_LOOPBACK) for entry in config.join_lan.retry_join)
+        and sockaddr.private_ipv4(sockaddr.interfaces()) == [own.advertise]
+    )

@@ -72,7 +72,7 @@ def write_alone(directory: Path, server_id: str, address: str) -> None:
 async def refuse_if_needless(
     directory: Path, store: RaftStore, snapshots: FileSnapshotStore, own_id: str, poll: ServerPoll
 ) -> None:
-    """Renames a `peers.json` that would only take this server out of a running quorum.
+    """Renames a `peers.json` that would only keep this server from the running servers that it lists.
 
     Await it before `obey`. Raises `ProconsulError` and `OSError`.
     """
@@ -81,12 +81,18 @@ async def refuse_if_needless(
         return
     wanted = await asyncio.to_thread(_read, peers, store, snapshots)
     partners = {server.id for server in voters(wanted)} - {own_id}
-    record = await asyncio.to_thread(disk.read, directory)
-    if not partners or record is None or record.set_aside:
+    record = await asyncio.to_thread(disk.read, directory) or disk.DiskRecord()
+    if not partners or record.set_aside:
+        return
+    others = await poll.query_all(server.address for server in wanted.servers)
+    if not await asyncio.to_thread(has_state, store, snapshots):
+        if holder := next((row for row in others if row.id in partners and row.last_index), None):
+            reason = f"this server has no state, and joins {holder.name} instead"
+            await asyncio.to_thread(atomic_file.replace, directory / disk.JOIN_ONLY_FILE, reason)
+            await asyncio.to_thread(_refuse, peers, reason)
         return
     is_intact = record.inode == await asyncio.to_thread(disk.log_inode, directory)
     own = StandingReport(own_id, lineage=record.lineage, disk=INTACT if is_intact else COPIED)
-    others = await poll.query_all(server.address for server in wanted.servers)
     if partner := rules.partner_with_quorum(own, others, partners):
         reason = (
             f"{partner.name} is running without it, and a majority of the voters responds. To remove a"
@@ -126,11 +132,6 @@ def obey(
             return
         log.info("found peers.json file, recovering Raft configuration...")
         configuration = _read(peers, store, snapshots)
-        if len(voters(configuration)) > 1 and not has_state(store, snapshots):
-            reason = "it had a peers.json, but no state to recover from"
-            atomic_file.replace(directory / disk.JOIN_ONLY_FILE, reason)
-            _refuse(peers, "this server has no state. It fetches that of the other servers")
-            return
         try:
             record = disk.read(directory) or disk.DiskRecord()
             index = recover(RaftFsm(), store, snapshots, configuration)

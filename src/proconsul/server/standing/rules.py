@@ -205,10 +205,10 @@ def prove(own: StandingReport, others: Sequence[StandingReport]) -> Proof | Unpr
     """
     peers = [row for row in others if row.shares_history(own) and row.id != own.id]
     best = max((own, *peers), key=lambda row: (row.position, bool(row.lineage), row.leads))
-    if own.place_in(best.servers) is None:
+    listed = (*_leaving_voters((own, *peers), best), *best.servers)
+    if own.place_in(listed) is None:
         return None
     blank = (row for row in others if not row.last_index)
-    listed = (*_leaving_voters((own, *peers), best), *best.servers)
     responding = {row.place_in(listed): row for row in (*blank, *peers, own)}
     voters = _voters(listed)
     silent = tuple(row for row in voters if row not in responding)

@@ -45,3 +45,17 @@ def test_the_wait_ends_with_the_address(flags: list[str], monkeypatch: pytest.Mo
 def test_a_setting_that_can_never_work_is_an_error(bind: str) -> None:
     with pytest.raises(ConfigError, match="bind_addr"):
         address_wait.load_with_addresses([*FLAGS, f"-bind={bind}"], pytest.fail)
+
+
+@pytest.mark.parametrize(("join", "own"), [("10.0.0.1", "10.0.0.7"), ("127.0.0.2", "127.0.0.1")])
+def test_loopback_is_no_default_for_joining_other_machines(
+    join: str, own: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = [Interface("lo", ip_address("127.0.0.1"), True, 8)]
+    lan = Interface("lan", ip_address("10.0.0.7"), True, 24)
+    monkeypatch.setattr(address_wait, "POLL_S", 0.001)
+    monkeypatch.setattr(address_wait, "load_config", partial(load_config, interfaces=table.copy))
+    monkeypatch.setattr("proconsul.config.sockaddr.interfaces", table.copy)
+    flags = [*FLAGS, f"-retry-join={join}"]
+    loaded = address_wait.load_with_addresses(flags, lambda _: table.append(lan))
+    assert loaded.config.addresses.advertise == own

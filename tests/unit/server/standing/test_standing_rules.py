@@ -190,3 +190,26 @@ def test_a_damaged_record_stops_the_start_with_a_remedy(tmp_path: Path) -> None:
     (tmp_path / disk.FILE).write_text("{")
     with pytest.raises(ConfigError, match=r"is damaged .* move"):
         disk.set_aside_if_marked(tmp_path)
+
+
+def test_a_peers_file_is_refused_only_if_a_listed_server_has_a_quorum_without_it() -> None:
+    own = report("a")
+    running = report("b")
+    assert rules.partner_with_quorum(own, [running], {"b"}) == running
+    assert not rules.partner_with_quorum(own, [running], {"c"})
+    assert not rules.partner_with_quorum(own, [report("b", "abcd")], {"b"})
+    assert not rules.partner_with_quorum(own, [report("b", disk=COPIED)], {"b"})
+    assert not rules.partner_with_quorum(own, [report("b", lineage=None)], {"b"})
+    assert not rules.partner_with_quorum(own, [running, report("c", lineage=RECOVERED)], {"b", "c"})
+
+
+def test_a_recovery_is_given_up_only_if_it_cannot_succeed_and_nothing_is_lost() -> None:
+    own = report("a", lineage=RECOVERED)
+    old = [report(name, leader="b") for name in "bc"]
+    elected = report("d", lineage=RECOVERED, last_term=RECOVERED.first_term + 1)
+    assert rules.leader_despite_recovery(own, old) == old[0]
+    assert not rules.leader_despite_recovery(own, old[:1])
+    assert not rules.leader_despite_recovery(own, [report("b"), report("c")])
+    assert not rules.leader_despite_recovery(own, [*old, elected])
+    assert not rules.leader_despite_recovery(replace(own, last_index=11), old)
+    assert not rules.leader_despite_recovery(report("a", "a", lineage=RECOVERED), old)
