@@ -111,23 +111,32 @@ def test_servers_that_all_move_to_new_disks_do_not_wait_for_a_removed_one() -> N
     write(world)
 
 
-@pytest.mark.parametrize("is_alone", [True, False])
-def test_only_a_sole_voter_leads_on_a_full_disk_and_it_sends_nothing(is_alone: bool) -> None:
-    world, server, first, second = cluster()
-    for other in (first, second) if is_alone else (first,):
+def test_a_sole_voter_leads_on_a_full_disk_and_sends_nothing() -> None:
+    world, server, *others = cluster()
+    for other in others:
         change(server, ConfigurationChange.DEMOTE_VOTER, other)
     write(world)
+    server.crash()
     server.disk.full = True
-    server.propose(b"set key  unwritten", lambda _result: None)
-    isolate(second)
-    for _ in range(2):
-        server.crash()
-        server.boot()
-        world.time.run(SETTLE_S)
-        assert world.leaders() == ([server] if is_alone else [])
-        assert server.values.get("key") == (b"kept" if is_alone else None)
+    server.boot()
+    world.time.run(SETTLE_S)
+    assert (world.leaders(), server.values.get("key")) == ([server], b"kept")
+    assert all(other.core.state.term < server.core.state.term for other in others)
     server.disk.full = False
-    assert_heals(world)
+    world.time.run(SETTLE_S)
+    assert all(other.disk.last() == server.disk.last() for other in others)
+
+
+def test_a_full_disk_commits_nothing_that_needs_other_voters() -> None:
+    world, leader, *_ = cluster()
+    isolate(leader)
+    leader.propose(b"set key  alone", lambda _result: None)
+    state = leader.core.state
+    while state.log.durable_index < state.log.last_index:
+        world.time.run(0.001)
+    assert world.leaders() == [leader]
+    leader.core.disk_filled(leader.now())
+    assert state.commit_index < state.log.durable_index
 
 
 def test_a_leader_of_two_that_moves_during_its_own_removal_completes_it() -> None:

@@ -40,7 +40,8 @@ def show(parsed: Parsed) -> int:
             machine = Installed.load(directory)
         except ConfigError as error:
             with error_prefix(
-                "The agent cannot start. If its address is gone, run `proconsul setup`", ConfigError
+                "The agent cannot start, or waits for an address. If that is gone, run `proconsul setup`",
+                ConfigError,
             ):
                 machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE, SOCKETS_FILE)
             finding = CONFIGURATION_INVALID.found("invalid", values={"error": str(error)})
