@@ -164,3 +164,21 @@ def test_an_empty_server_with_a_peers_file_joins_the_recovery(federation: Federa
         write_peers(server, [s1, s2])
         server.power_on()
     assert federation.until(lambda: s2.get("/v1/kv/kept?raw&consistent"), 60) == 1
+
+
+@pytest.mark.slow
+@starts_from(one_server)
+def test_a_retired_directory_starts_only_as_a_new_generation(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.put("/v1/kv/kept", b"1")
+    s1.stop("agent")
+    lost = shutil.copytree(s1.data, s1.directory / "lost")
+    s1.run(f"operator raft move -from {s1.data} -to {lost}")
+    s1.start("agent")
+    federation.sleep(10)
+    assert s1.http("GET", "/v1/status/leader").status == 0
+    s1.stop("agent")
+    s1.run(f"operator raft recover -force -data-dir {s1.data}")
+    s1.start("agent")
+    assert federation.until(lambda: s1.get("/v1/kv/kept?raw")) == 1
+    assert "generation = 0" not in s1.run("info")

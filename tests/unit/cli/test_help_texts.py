@@ -24,6 +24,7 @@ _RUN_OTHERS = {"lock", "exec", "watch"}
 _NOT_ALONE = (
     "agent",
     "dev",
+    "operator raft move",
     "operator raft recover",
     "operator raft skip-entry",
     "connect envoy",
