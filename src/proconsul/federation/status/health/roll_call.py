@@ -66,7 +66,7 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
         for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
             del listed[node]
         # The other pods leave at each restart, and have to return.
-        departed -= set(filter(is_chart_node, departed))
+        departed = {node for node in departed if not is_chart_node(node)}
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
