@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from proconsul.config import sockaddr_functions
 from proconsul.net.local_addresses import can_bind
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 GATEWAY_PORT = 8443
 
@@ -21,6 +21,13 @@ GATEWAY_PORT = 8443
 class AddressFlag:
     host: str = ""
     port: int = GATEWAY_PORT
+    text: str = field(default="", compare=False)
+    """The flag's value, which may be a template."""
+
+    def refreshed(self) -> AddressFlag:
+        """Evaluates a template again. Raises `CommandError`."""
+        with error_prefix(f'Error evaluating "{self.text}"', ValueError):
+            return parse_address(self.text) if "{{" in self.text else self
 
     def as_json(self) -> Mapping[str, Any]:
         return {"Address": self.host, "Port": self.port}
@@ -33,7 +40,7 @@ def parse_address(text: str) -> AddressFlag:
     """
     expanded = sockaddr_functions.expand(text)
     try:
-        return AddressFlag(str(ipaddress.ip_address(expanded.strip("[]"))))
+        return AddressFlag(str(ipaddress.ip_address(expanded.strip("[]"))), text=text)
     except ValueError:
         host, colon, port = expanded.rpartition(":")
     if not colon:
@@ -42,7 +49,7 @@ def parse_address(text: str) -> AddressFlag:
         raise ValueError(f'Error parsing address "{expanded}": too many colons in address')
     if port and not (port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError(f'Error parsing port "{port}"')
-    return AddressFlag(host.strip("[]"), int(port) if port else GATEWAY_PORT)
+    return AddressFlag(host.strip("[]"), int(port) if port else GATEWAY_PORT, text)
 
 
 def parse_named_address(text: str) -> tuple[str, AddressFlag]:

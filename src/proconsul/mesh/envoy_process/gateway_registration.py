@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from proconsul.client.models import (
     ConnectProxyConfig,
@@ -33,6 +33,11 @@ class GatewayOptions:
     def checked_address(self) -> str:
         """The host and port to which its health check connects."""
         return host_port((self.lan.host or "127.0.0.1", self.lan.port))
+
+    def refreshed(self) -> GatewayOptions:
+        """Returns the options for the machine's present addresses. Raises `CommandError`."""
+        binds = [(name, address.refreshed()) for name, address in self.binds]
+        return replace(self, lan=self.lan.refreshed(), wan=self.wan.refreshed(), binds=binds)
 
     def definition(self, name: str, proxy_id: str, ready_address: str = "") -> ServiceDefinition:
         """Returns the gateway's registration. Raises `CommandError` if it could not bind its address."""

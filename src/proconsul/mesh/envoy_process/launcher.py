@@ -159,9 +159,16 @@ class EnvoyLauncher:
 
     def _register(self, gateway: GatewayOptions) -> None:
         name = self._service
-        definition = gateway.definition(name, self._proxy_id, self._ready_address())
+
+        def attempt() -> None:
+            # The machine may get its address, or another one, while this waits for the agent.
+            present = gateway.refreshed()
+            self._options = replace(self._options, gateway=present)
+            definition = present.definition(name, self._proxy_id, self._ready_address())
+            self._client.agent.register_service(name, body=definition)
+
         with error_prefix(f'Error registering service "{name}"', ApiError):
-            self._retry.call(lambda: self._client.agent.register_service(name, body=definition))
+            self._retry.call(attempt)
         self._report(f"==> Registered service: {name}")
 
     def _bootstrap(self, service: AgentService, version: str) -> Bootstrap:

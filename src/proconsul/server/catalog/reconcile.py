@@ -153,6 +153,10 @@ def alive(member: Member, store: Store, datacenter: str) -> RegisterRequest | No
         )
         if service_right and serf_status(store, member.name) == PASSING:
             return None
+    tagged = node.tagged_addresses if node is not None else None
+    if node is not None and tagged and node.address != member.address[0]:
+        # DNS prefers these, and would give the former address until the agent's next full sync.
+        tagged = {tag: address for tag, address in tagged.items() if address != node.address}
     return RegisterRequest(
         datacenter=datacenter,
         node=member.name,
@@ -160,7 +164,7 @@ def alive(member: Member, store: Store, datacenter: str) -> RegisterRequest | No
         address=member.address[0],
         service=service,
         check=serf_check(member.name, PASSING),
-        tagged_addresses=node.tagged_addresses if node is not None else None,
+        tagged_addresses=tagged,
         locality=node.locality if node is not None else UNSET,
         node_meta=node.meta if node is not None else None,
         # the agent may register its node before this is applied, and it knows more

@@ -86,6 +86,16 @@ async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
     assert reconcile.alive(member, state.store, "dc1") is None
 
 
+async def test_a_member_that_has_moved_loses_the_tags_with_its_former_address() -> None:
+    state = _State()
+    tagged = {"lan_ipv4": "10.0.0.1", "wan": "192.0.2.1"}
+    before = c.RegisterRequest(node="s1", address="10.0.0.1", tagged_addresses=tagged)
+    await state.apply(MessageType.REGISTER, before)
+    moved = reconcile.alive(_server("s1"), state.store, "dc1")
+    assert moved is not None
+    assert moved.tagged_addresses == {"wan": "192.0.2.1"}
+
+
 async def test_members_are_reconciled_with_the_necessary_writes() -> None:
     state = _State()
     member = _server("s1")
