@@ -205,7 +205,9 @@ class _Process:
 
         settings = build.server_config(config)
         if (data_dir := settings.state_dir) is not None:
-            last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s, config.datacenter)
+            if config.limits_rejoin_age:
+                age_s_max = config.server_rejoin_age_max_s
+                last_seen.refuse_stale_data(data_dir, age_s_max, config.datacenter)
             _ = self._scope.supervise("last-seen", partial(last_seen.record_forever, data_dir))
         core = ServerCore(settings, metrics, limit, self._core_failed)
         self._generation = lambda: core.server.raft.lineage.generation

@@ -100,6 +100,7 @@ def _with_implied(config: AgentConfig, merged: Merged, warnings: list[str]) -> A
         primary_datacenter=primary.lower(),
         leave_on_terminate=merged.get("leave_on_terminate", not config.server),
         may_postpone_leave=not merged.get("leave_on_terminate", False),
+        limits_rejoin_age=bool(merged.get("server_rejoin_age_max")) or not config.agent_ca.enabled,
         skip_leave_on_interrupt=merged.get("skip_leave_on_interrupt", config.server),
         checks=replace(config.checks, enable_local_script_checks=local_scripts),
         connect=replace(config.connect, enabled=has_mesh),

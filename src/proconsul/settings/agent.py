@@ -96,7 +96,9 @@ class AgentConfig(SettingGroup, frozen=True):
     # Topic: Joining and leaving
     join_lan: LanJoin = LanJoin()
     server_rejoin_age_max_s: Annotated[float, Setting(rule=_REJOIN_AGE)] = 7 * 24 * 3600.0
-    """A server that was down for longer does not start, unless its site is often offline. At least 6h."""
+    """A server that was down for longer does not start, unless its site is often offline. At least 6h. With
+    the managed CA, there is no limit unless this is set."""
+    limits_rejoin_age: Annotated[bool, derived()] = True
     rejoin_after_leave: bool = False
     """After a graceful leave, the next start still contacts the former members."""
     leave_on_terminate: Annotated[bool, Setting(debug="LeaveOnTerm")] = True
