@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from urllib.parse import urlsplit
 
 from cryptography import x509
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.enrolment.agent_ca import AgentName, Root, Signer
 from proconsul.domain.federation.server_names import URI_PREFIX, agent_uri, server_name
-from proconsul.pki.ca import key_usage, new_builder
+from proconsul.pki.ca import AUTHORITY_BEGINS, PLAUSIBLE_FROM, key_usage, new_builder
 from proconsul.pki.certificates import (
     PublicKey,
     SigningRequestError,
@@ -36,8 +36,7 @@ from proconsul.pki.certificates import (
 BACKDATE = timedelta(hours=1)
 """Certificates are valid from this long before they are issued, because clocks differ."""
 ROOT_LIFETIME = timedelta(days=3650)
-AUTHORITY_BEGINS = datetime(1970, 1, 1, tzinfo=UTC)
-"""Roots and signers are valid from this day, and end no sooner than their predecessors. A wrong clock must
+"""Roots and signers are valid from 1970, and end no sooner than their predecessors. A wrong clock must
 not spoil them, because their replacement would need the connections that they secure."""
 CHAIN_MAX = 8
 """The certificates that a new root inherits. Each rotation adds one, or two after a promotion."""
@@ -204,7 +203,7 @@ def _sign_ca(
 
 
 def _end(now: datetime, previous: Signer | None) -> datetime:
-    end = now + ROOT_LIFETIME
+    end = max(now, PLAUSIBLE_FROM) + ROOT_LIFETIME
     return max(end, load_certificate(previous.certificate).not_valid_after_utc) if previous else end
 
 

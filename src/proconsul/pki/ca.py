@@ -7,7 +7,7 @@ passed in. This module does not decide who may have a certificate.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address
 
 from cryptography import x509
@@ -32,6 +32,10 @@ from proconsul.pki.certificates import (
 )
 
 ROOT_LIFETIME = timedelta(days=3650)
+AUTHORITY_BEGINS = datetime(1970, 1, 1, tzinfo=UTC)
+"""Roots are valid from this day, so that one from a clock that was ahead needs no replacement."""
+PLAUSIBLE_FROM = datetime(2025, 1, 1, tzinfo=UTC)
+"""A clock that shows an earlier time is wrong. The lifetime of a root then counts from this day."""
 CROSS_SIGNED = timedelta(days=7)
 """The minimum validity of a cross-signed root, while some leaves are only verified with the old root."""
 BACKDATE = timedelta(minutes=1)
@@ -77,7 +81,7 @@ def create_root(
     now: datetime,
     lifetime: timedelta = ROOT_LIFETIME,
 ) -> str:
-    """Returns a self-signed root (PEM) for the trust domain, valid from `now` (UTC)."""
+    """Returns a self-signed root (PEM) for the trust domain, valid until `lifetime` after `now` (UTC)."""
     public = key.public_key()
     own_id = key_id(public)
     subject = common_name(name)
@@ -87,8 +91,8 @@ def create_root(
             issuer=subject,
             public=public,
             serial=serial,
-            not_before=now - BACKDATE,
-            not_after=now + lifetime,
+            not_before=AUTHORITY_BEGINS,
+            not_after=max(now, PLAUSIBLE_FROM) + lifetime,
         )
         .add_extension(_uri_names([trust.uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)

@@ -26,7 +26,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import ensure_root, sign_with_root
 from proconsul.mesh.ca.provider import CaError
-from proconsul.mesh.ca.renewal import renew_forever, renew_root
+from proconsul.mesh.ca.renewal import RootRenewal, renew_forever
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.pki.anchors import is_safe_anchor
 from proconsul.pki.certificates import load_certificate, pem_of
@@ -74,6 +74,7 @@ class BranchCa:
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority = authority
         self._context = authority.context
+        self._renewal = RootRenewal(authority)
 
     async def fetch(self, min_index: int, _token: str) -> tuple[int, MeshAnchors]:
         """Returns the primary's index and anchors."""
@@ -99,7 +100,7 @@ class BranchCa:
     async def renew(self) -> float:
         """Creates or replaces the root if necessary. Returns the seconds until the next check."""
         await self._ensure_root()
-        return await renew_root(self._authority)
+        return await self._renewal.renew()
 
     async def _retire_root_key(self) -> None:
         """Retires the present key, which in a former primary is that of the whole federation's root."""

@@ -28,7 +28,7 @@ from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.recorded import record_roots_forever
-from proconsul.mesh.ca.renewal import renew_forever, renew_root
+from proconsul.mesh.ca.renewal import RootRenewal, renew_forever
 from proconsul.mesh.ca.requesters import attribute, publish_revoked_forever, record_leaf
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
@@ -252,7 +252,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         prepare=prepare,
         leader_routines=routines,
         primary_routines={
-            "ca-renewal": partial(renew_forever, authority, partial(renew_root, authority)),
+            "ca-renewal": partial(renew_forever, authority, RootRenewal(authority).renew),
             "ca-handover": partial(hand_over, partial(sign_with_root, authority)),
         },
         secondary_routines={"ca": partial(run_outside_primary, authority, secondary)},

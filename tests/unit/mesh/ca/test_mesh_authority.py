@@ -346,4 +346,4 @@ async def test_a_new_root_lives_for_the_root_cert_ttl() -> None:
         await primary.rotate(RootCertTTL="100h")
     await primary.rotate(PrivateKey=key_pem_of(generate()), RootCertTTL="9600h")
     root = load_certificate(primary.ca.active_root().root_cert)
-    assert (root.not_valid_after_utc - root.not_valid_before_utc).days == 400
+    assert root.not_valid_after_utc.timestamp() - primary.now_ns // 10**9 == 400 * 86400

@@ -165,8 +165,8 @@ async def test_until_the_primary_has_signed_the_old_key_goes_on() -> None:
 
 
 async def test_a_root_that_has_expired_is_replaced_in_all_datacenters() -> None:
-    primary = Datacenter("dc1", ClusterID=CLUSTER)
-    primary.now_ns = time.time_ns() - 11 * 365 * 86400 * 10**9
+    primary = Datacenter("dc1", ClusterID=CLUSTER, RootCertTTL="8760h")
+    primary.now_ns = time.time_ns() - 366 * 86400 * 10**9
     await primary.ca.initialize_primary()
     secondary = await made_secondary(primary)
     primary.now_ns = secondary.now_ns = time.time_ns()

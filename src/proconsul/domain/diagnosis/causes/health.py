@@ -50,9 +50,9 @@ AUTHORITY_INVALID = Cause(
     " signer for agents.",
     (
         Step(Action.SET_CLOCK, DATACENTER, machines=Machines.EVERY_SERVER),
-        *wait("it is replaced automatically"),
+        *wait("an intermediate is replaced automatically"),
         *provided(
-            "the root is your own or in Vault",
+            "the root stays invalid",
             investigate("rotate it with `proconsul connect ca set-config` in the primary"),
         ),
     ),
