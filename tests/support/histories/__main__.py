@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import io
 import re
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import redirect_stdout
 from dataclasses import replace
 
 from tests.support.histories.generator import History, generate
@@ -47,7 +49,8 @@ def main() -> int:
     failures = 0
     for history in _histories(options.histories, is_plain=options.plain):
         started = time.process_time()
-        outcome = play(history)
+        with redirect_stdout(io.StringIO()):  # An agent prints while it waits for an address.
+            outcome = play(history)
         print(
             f"seed {history.seed}: {'FAILED' if outcome.failure else 'passed'} in"
             f" {time.process_time() - started:.1f} s of CPU, {outcome.refused} steps refused,"

@@ -1,6 +1,6 @@
 """Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
 
-Each step names a method of `Sites`, `Branches`, `Steps` or `DiskSteps`, and its arguments.
+Each step names a method of `Sites`, `Branches`, `Steps`, `DiskSteps` or `InnocentEvents`, and its arguments.
 Two operators act at once if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
 dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
 will succeed, so later ones may be refused or have no effect.
@@ -12,6 +12,11 @@ import random
 from dataclasses import dataclass, replace
 
 from tests.support.everything.options import OPTIONS
+from tests.support.histories.innocent_generator import (
+    INNOCENT_LAYOUTS,
+    INNOCENT_SEEDS,
+    innocent_steps,
+)
 
 SHAPES = {
     "single": ("server,gateway",),
@@ -146,6 +151,10 @@ def datacenter_of(machine: str) -> str:
 
 def generate(seed: int, length: int = 12) -> History:
     rng = random.Random(seed)
+    if seed in INNOCENT_SEEDS:
+        (layout,) = rng.choices(list(INNOCENT_LAYOUTS), list(INNOCENT_LAYOUTS.values()))
+        start = History(seed, tuple(layout.split()), ())
+        return replace(start, steps=innocent_steps(rng, start.layout())[:length])
     shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
     weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
     if seed >= RELAY_SEEDS:

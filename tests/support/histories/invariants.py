@@ -73,19 +73,18 @@ def writes_survive(ledger: Ledger) -> None:
 
 def calls_follow(ledger: Ledger, action: str) -> None:
     """Sets the intention to "allow" or "deny". The calls between all datacenters follow it in time."""
-    federation = ledger.federation
-    pairs = list(product(ledger.services.values(), repeat=2))
-
-    def all_calls_follow() -> bool:
-        for (web, _), (_, api) in pairs:
-            is_right = web.calls(api) == (action == "allow")
-            assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
-        for source, passes in ledger.outsiders.items():
-            assert passes() == (action == "allow"), f"{source} does not follow '{action}'"
-        return True
-
     ledger.set_intention(action)
-    federation.until(all_calls_follow, INTENTION_S)
+    ledger.federation.until(lambda: all_calls_follow(ledger, action), INTENTION_S)
+
+
+def all_calls_follow(ledger: Ledger, action: str) -> bool:
+    """Tries each call once. Returns True, or raises `AssertionError`."""
+    for (web, _), (_, api) in product(ledger.services.values(), repeat=2):
+        is_right = web.calls(api) == (action == "allow")
+        assert is_right, f"{web.label} -> {api.label} does not follow the intention '{action}'"
+    for source, passes in ledger.outsiders.items():
+        assert passes() == (action == "allow"), f"{source} does not follow '{action}'"
+    return True
 
 
 def keys_stay_out(expulsion: Expulsion, servers: Iterable[Machine]) -> None:

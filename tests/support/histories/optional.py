@@ -41,7 +41,7 @@ class OptionalFeatures:
         entries = config_entries(federation.options)
         if "edge" in federation.options:
             entries += edge_entries("tcp")
-            self._start_edge()
+            self.start_edge()
         for entry in entries:
             federation.server().put("/v1/config", entry)
         if "peer" in federation.options:
@@ -56,7 +56,7 @@ class OptionalFeatures:
         self._api.listen()
         return machine.exchange(port, b"hello") == self._api.response
 
-    def _start_edge(self) -> None:
+    def start_edge(self) -> None:
         machine = self._api.machine
         server = self._federation.server()
         if "edge" not in machine.units or not accepts(server, machine.units["edge"][-1]):

@@ -14,6 +14,8 @@ from tests.support.histories.budgets import OUTAGES_S, Budgets
 from tests.support.histories.clients import Clients
 from tests.support.histories.disk_steps import DiskSteps
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, SITE_SEEDS, History
+from tests.support.histories.innocent import InnocentEvents
+from tests.support.histories.innocent_generator import INNOCENT_SEEDS
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
 from tests.support.histories.optional import OptionalFeatures
@@ -45,8 +47,12 @@ def play(history: History) -> Outcome:
         run = _Run(federation, outcome)
         try:
             run.build()
-            for step in history.steps:
-                run.take(step)
+            if history.seed in INNOCENT_SEEDS:
+                run.play_without_remedies()
+            else:
+                for step in history.steps:
+                    run.take(step)
+                run.follow_remedies()
             run.finish()
             if history.seed >= RELAY_SEEDS:
                 run.repair_last_links()
@@ -92,7 +98,8 @@ class _Run:
             if has_sites
             else None
         )
-        has_branches = outcome.history.declared("branch") and not has_sites
+        is_innocent = outcome.history.seed in INNOCENT_SEEDS
+        has_branches = outcome.history.declared("branch") and not (has_sites or is_innocent)
         self._branches = (
             Branches(outcome.history, self._ledger, self._operator) if has_branches else None
         )
@@ -109,7 +116,7 @@ class _Run:
         outcome.warnings = self._federation.journal.summary() if self.failures else ""
         operations = [row for site in ledger.registers.values() for row in site.operations]
         completed = sum(row.returned is not None for row in operations)
-        outcome.counts = {"operations": completed, "pruned": self._pruned, **self._budgets.counts}
+        outcome.counts |= {"operations": completed, "pruned": self._pruned, **self._budgets.counts}
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.counts |= self._sites.counts if self._sites else {}
         outcome.counts["peerings"] = self._optional.peerings
@@ -163,6 +170,24 @@ class _Run:
         self._clients.call_all()
         for datacenter in self._ledger.datacenters:
             self._ledger.save(datacenter)
+
+    def play_without_remedies(self) -> None:
+        """Takes all steps of an innocent history, and waits until the federation has healed."""
+        events = InnocentEvents(self._ledger, self._optional)
+        self._budgets.suspend()
+        for step in (*self._outcome.history.steps, "calm +0"):
+            self._note(step)
+            kind, *arguments, pause_s = step.split()
+            try:
+                getattr(events, kind)(*arguments)
+            except Impossible as reason:
+                self._outcome.impossible += 1
+                self._note(f"    impossible: {reason}")
+            self._ledger.start_writes()
+            self._federation.sleep(float(pause_s))
+            events.verify()
+            self.verify()
+        self._outcome.counts |= events.counts
 
     def take(self, step: str) -> None:
         actions, _, pause_s = step.rpartition(" ")
@@ -281,7 +306,7 @@ class _Run:
         self._federation.primary = primary
         self._ledger.primaries = {primary}
 
-    def finish(self) -> None:
+    def follow_remedies(self) -> None:
         self._note("the faults end")
         self._operator.end_faults()
         remedies = self._operator.remedies
@@ -298,6 +323,9 @@ class _Run:
                 assert status, f"the status is green, but {problem}"
                 raise AssertionError(f"no remedy helps: {problem}\n{status.removeprefix(problem)}")
             rounds += 1
+
+    def finish(self) -> None:
+        """Checks a federation that has healed."""
         self._federation.sleep(SPREAD_S)
         self._budgets.suspend()
         with without_retry():

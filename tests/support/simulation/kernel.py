@@ -95,6 +95,12 @@ class Kernel:
         finally:
             asyncio._set_running_loop(None)
 
+    def skip(self, seconds: float) -> None:
+        """Advances all clocks in one step. The timers in between then fire late, in their order."""
+        self.now += seconds
+        while self.timers and self.timers[0][0] <= self.now:
+            self.ready.append(heappop(self.timers)[2])
+
     def run_concurrently(self, *scenarios: Callable[[], object]) -> None:
         """Calls blocking functions. Whenever one waits in `run`, the others continue."""
         waiting = {_Scenario(scenario): (self.now, bool) for scenario in scenarios}
@@ -115,6 +121,9 @@ class Kernel:
                 return
             handle = ready.popleft()
             if handle.callback is None or not handle.process.is_alive:
+                continue
+            if handle.process.is_paused:
+                handle.process.postponed.append(handle)
                 continue
             if handle.process is not running:
                 asyncio._set_running_loop(running := handle.process)
@@ -147,6 +156,9 @@ class Process(asyncio.AbstractEventLoop):
         self.host = host
         self.kernel = host.network.kernel
         self.is_alive = True
+        self.is_paused = False
+        self.postponed: list[Handle] = []
+        """The callbacks that became ready during the pause."""
         self.tasks: set[asyncio.Task[Any]] = set()
         self.sockets: dict[Any, None] = {}
         self.files = ExitStack()

@@ -287,6 +287,17 @@ class Machine(Host):
         self.is_on = True
         self.start(*self.units)
 
+    def pause(self) -> None:
+        """Stops all present processes like SIGSTOP. Their sockets stay open, and the clocks go on."""
+        for process in self.processes:
+            process.is_paused = True
+
+    def resume(self) -> None:
+        for process in self.processes:
+            process.is_paused = False
+            self.network.kernel.ready.extend(process.postponed)
+            process.postponed.clear()
+
     def lose_state(self) -> None:
         """Powers off, and deletes Raft's log and snapshots."""
         self.power_off()

@@ -102,6 +102,8 @@ class Network:
             return None
         if target is None or not (source.is_on and target.is_on) or (source, target) in self.cuts:
             return None
+        if not (source.has_address and target.has_address):
+            return None
         return target if self.firewall(source, target, address) else None
 
     def replace_nat(self, datacenter: str, nat: Nat) -> None:
@@ -122,6 +124,8 @@ class Host:
         self.datacenter = datacenter
         self.address = address
         self.is_on = True
+        self.has_address = True
+        """False from a boot until the network is configured."""
         self.is_disk_full = False
         self.source_address = ""
         """If set, connections to other hosts come from this address, as with a second interface."""
@@ -141,7 +145,7 @@ class Host:
         return self.network.started_at + self.network.kernel.now + self.clock_offset_s
 
     def owns(self, ip: str) -> bool:
-        return ip in (self.address, "0.0.0.0") or ip.startswith("127.")
+        return (ip == self.address and self.has_address) or ip == "0.0.0.0" or ip.startswith("127.")
 
     def resolve(self, name: str, port: int | None, *_: Any, **__: Any) -> list[Any]:
         if not is_ip(ip := "127.0.0.1" if name == "localhost" else name):

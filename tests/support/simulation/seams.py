@@ -232,6 +232,8 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
         raise os_error(errno.EAFNOSUPPORT)
 
     def interfaces(process: Process) -> list[sockaddr.Interface]:
+        if not process.host.has_address:
+            return []
         return [sockaddr.Interface("lan", ipaddress.ip_address(process.host.address), True, 24)]
 
     real = sockaddr.interfaces
