@@ -200,8 +200,8 @@ class MemberReconciler:
                 add=self._raft_members.joined,
             )
             self._replacements.note(meta)
-            if context.store.metadata.get(k8s.DEPARTED_SERVERS, member.name.lower()).value:
-                await context.put_record(k8s.DEPARTED_SERVERS, None, member.name.lower())
+        if context.store.metadata.get(k8s.DEPARTED_MACHINES, member.name.lower()).value:
+            await context.put_record(k8s.DEPARTED_MACHINES, None, member.name.lower())
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(
                 "member has a new node ID and takes over its name: member=%s old_id=%s id=%s",
@@ -226,9 +226,9 @@ class MemberReconciler:
         """Autopilot makes failed servers leave too, but their check has become critical before."""
         context = self._context
         listed = context.membership.current.members(context.datacenter, node.lower())
-        is_server = any(machine.is_server for machine in listed)
-        if is_server and reconcile.serf_status(context.store, node) == PASSING:
-            await context.put_record(k8s.DEPARTED_SERVERS, True, node.lower())
+        is_expected = any(machine.is_server or not machine.retire_after_s for machine in listed)
+        if is_expected and reconcile.serf_status(context.store, node) == PASSING:
+            await context.put_record(k8s.DEPARTED_MACHINES, True, node.lower())
 
     async def _reaped(self, node: str) -> None:
         """Removes a node that gossip forgot while there was no leader. It may have been a server."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.federation.layouts import one_server, only_primary, starts_from
+from tests.sim.federation.layouts import one_server, only_primary, server_and_client, starts_from
 from tests.support.histories.generator import History, generate
 from tests.support.histories.innocent import DAY_S, InnocentEvents, authorities_of
 from tests.support.histories.innocent_generator import INNOCENT_SEEDS, INNOCENT_WEIGHTS
@@ -113,3 +113,19 @@ def test_a_gateway_that_waits_for_its_agent_registers_the_present_address(
     s1.start("agent")
     federation.sleep(20)
     assert s1.get("/v1/agent/service/mesh-gateway")["Address"] == s1.address
+
+
+@pytest.mark.slow
+@starts_from(server_and_client)
+def test_a_client_that_leaves_is_a_warning_and_one_that_crashes_is_critical(
+    federation: Federation,
+) -> None:
+    s1, c1 = federation.of("dc1")
+    c1.run("leave")
+    federation.until(lambda: "agent" not in c1.running)
+    assert "machine-left" in federation.until(s1.status, 10).output
+    c1.power_on()
+    federation.until(c1.is_ready)
+    c1.power_off()
+    federation.sleep(30)
+    assert "machine-silent" in s1.status().output

@@ -34,13 +34,13 @@ def test_a_server_that_has_left_is_a_warning_and_may_return(
     others = [machine for machine in federation.machines.values() if machine is not old]
     for _ in range(2):  # Gossip forgets the departure at the restart.
         for server in others:
-            assert "WARNING (server-left)" in federation.until(server.status).output
+            assert "WARNING (machine-left)" in federation.until(server.status).output
         for server in others:
             server.restart()
 
     old.power_on()
     federation.until(lambda: federation.has_all_voters(datacenter))
-    assert "server-left" not in federation.until(new.status).output
+    assert "machine-left" not in federation.until(new.status).output
 
 
 @pytest.mark.slow
@@ -49,7 +49,7 @@ def test_a_server_that_returns_and_crashes_stays_critical(federation: Federation
     s1, _, s3 = federation.servers("dc1")
     s3.run("leave")
     federation.until(lambda: "agent" not in s3.running)
-    assert "server-left" in s1.status().output
+    assert "machine-left" in s1.status().output
     s3.power_on()
     federation.until(lambda: federation.has_all_voters("dc1"))
     s3.power_off()

@@ -17,8 +17,8 @@ NAMESPACE_TAG = "k8s"
 """The Serf tag of a server in a pod. It only chooses the wording of remedies, so it is not verified."""
 HOST_TAG = "host_ip"
 """The Serf tag, and the key in the service `consul`, with the address of the node of a server's pod."""
-DEPARTED_SERVERS = Record("departed-pod", bool)
-"""The listed servers that left gracefully and have not returned, by name. They need not be pods."""
+DEPARTED_MACHINES = Record("departed-pod", bool)
+"""The listed machines that left gracefully and have not returned, by name. They need not be pods."""
 SERVERS = 3
 """The usual number of servers, and the smallest that tolerates a failure."""
 _NAMESPACE = "[a-z0-9][a-z0-9-]{0,62}"

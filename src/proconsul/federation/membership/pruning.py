@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.catalog.kubernetes import DEPARTED_SERVERS
+from proconsul.domain.catalog.kubernetes import DEPARTED_MACHINES
 from proconsul.domain.enrolment.agent_ca import AGENTS
 from proconsul.domain.federation.exclusions import REVOKED_SERVER_S
 from proconsul.domain.federation.membership import Membership
@@ -106,7 +106,7 @@ def _ends_roots_early(record: Membership, machine: ListedMachine, now_s: int) ->
 async def _delete_local_records(context: ServerContext, machine: ListedMachine) -> None:
     keys = [CERTIFIED_NAMES.key(machine.enrolment_id)]
     if not context.membership.current.members(machine.datacenter, machine.node):
-        keys += AGENTS.key(machine.node), DEPARTED_SERVERS.key(machine.node)
+        keys += AGENTS.key(machine.node), DEPARTED_MACHINES.key(machine.node)
     for key in keys:
         if context.store.metadata.row(key).value:
             await context.set_metadata(key, "")

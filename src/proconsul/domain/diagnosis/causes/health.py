@@ -94,7 +94,7 @@ MACHINE_SILENT = Cause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
-    "A listed machine is off or has not started yet, or a listed client has left.",
+    "A listed machine is off or has not started yet.",
     investigate(
         "start it, give it a server's new address with `proconsul setup -via`, or revoke it"
         " with `proconsul machines revoke`"
@@ -102,11 +102,11 @@ MACHINE_SILENT = Cause(
     follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
     same_node=True,
 )
-SERVER_LEFT = Cause(
-    "server-left",
+MACHINE_LEFT = Cause(
+    "machine-left",
     Component.MACHINE,
     Severity.WARNING,
-    "A listed server has left gracefully. Leaving revokes nothing, so it may return.",
+    "A listed machine has left gracefully. Leaving revokes nothing, so it may return.",
     provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
 )
 MACHINE_LOCKED_OUT = Cause(

@@ -11,7 +11,7 @@ from proconsul.compat import capabilities
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import (
-    DEPARTED_SERVERS,
+    DEPARTED_MACHINES,
     is_chart_node,
     namespace_of_server,
     scaled_away,
@@ -61,7 +61,9 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     leader = context.config.identity.node_name
     now_s = context.unix_ns() / 1e9
     absent = listed.keys() - alive.keys()
-    departed = {node for node in absent if context.store.metadata.get(DEPARTED_SERVERS, node).value}
+    departed = {
+        node for node in absent if context.store.metadata.get(DEPARTED_MACHINES, node).value
+    }
     if namespace_of_server(context.config.join_lan.retry_join):
         for node in scaled_away(listed.keys(), departed, context.config.bootstrap_expect):
             del listed[node]
@@ -70,7 +72,7 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     for node, machine in listed.items():
         if check := checks.get(node):
             rows = list(_evaluate(machine, check, leader, now_s))
-        elif node in departed and machine.is_server:
+        elif node in departed:
             rows = [_left(machine)]
         elif node in capable or not (node in alive or machine.retire_after_s):
             rows = [_silent(machine, node in alive, lan.local().address[0])]
@@ -137,9 +139,9 @@ def _unlisted(datacenter: str, node: str) -> Finding:
 
 
 def _left(machine: ListedMachine) -> Finding:
-    """A fault of the remaining quorum has its own finding."""
-    return health.SERVER_LEFT.found(
-        f"the server {machine.node} has left {machine.datacenter}, and its key is still valid",
+    """A fault of the remaining quorum or gateways has its own finding."""
+    return health.MACHINE_LEFT.found(
+        f"the machine {machine.node} has left {machine.datacenter}, and its key is still valid",
         datacenter=machine.datacenter,
         node=machine.node,
     )
