@@ -52,6 +52,7 @@ class GossipKeyFetcher:
         self._rpc_port = rpc_port
         self._connections = connections
         self._lan = lan
+        self._wan = wan
         self._pools = [pool for pool in (lan, wan) if pool is not None]
         self._keys_as_leader = keys_as_leader
         self._introduce = introduce
@@ -72,6 +73,27 @@ class GossipKeyFetcher:
             if servers := [row for row in failed if row.tags.get("role") == "consul"]:
                 with suppress(ProconsulError):
                     await self._lan.join([host_port(random.choice(servers).address)])
+            with suppress(ProconsulError, TimeoutError):
+                await self._join_by_wan()
+
+    async def _join_by_wan(self) -> None:
+        """Lets a server that is alone and does not lead join one of its datacenter that WAN gossip shows.
+
+        If it was enrolled while its datacenter did not respond, it may know only former addresses.
+        """
+        alive = (row for row in self._lan.members() if row.status is MemberStatus.ALIVE)
+        if self._wan is None or sum(row.tags.get("role") == "consul" for row in alive) > 1:
+            return
+        own_name = self._wan.local().name
+        hosts = [
+            row.address[0]
+            for row in self._wan.members()
+            if row.tags.get("dc") == self._datacenter
+            and row.status is MemberStatus.ALIVE
+            and row.name != own_name
+        ]
+        if hosts and await self._keys_as_leader() is None:
+            await self._lan.join([host_port((random.choice(hosts), self._lan.local().address[1]))])
 
     async def meet_unconfirmed(self, is_confirmed: Callable[[str], bool]) -> None:
         """A loop of servers. It calls one that gossip shows, and that has not confirmed its name.

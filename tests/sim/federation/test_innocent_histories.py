@@ -21,6 +21,9 @@ IN_CI = {
     ),
 }
 FURTHER = {
+    "a server is enrolled with only a dead one's address": str(
+        generate(400080).with_random_features()
+    ),
     "three servers are off until all certificates have expired": (
         "400000 single three; absence dc2 400 +0"
     ),
