@@ -92,7 +92,7 @@ def create_root(
             public=public,
             serial=serial,
             not_before=AUTHORITY_BEGINS,
-            not_after=max(now, PLAUSIBLE_FROM) + lifetime,
+            not_after=now + lifetime,
         )
         .add_extension(_uri_names([trust.uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)

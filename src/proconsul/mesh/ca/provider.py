@@ -25,6 +25,7 @@ from proconsul.domain.mesh.ca.anchors import marked_serial
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
 from proconsul.pki.ca import (
+    PLAUSIBLE_FROM,
     Authority,
     LeafSubject,
     authority_request,
@@ -173,7 +174,8 @@ class CaProvider(Struct, frozen=True):
         if self.root_pem:
             return
         serial = 0 if self.config.root_cert else await self.next_serial()
-        key_pem, root_pem = await asyncio.to_thread(self._make_root, serial, self.now())
+        now = max(self.now(), PLAUSIBLE_FROM)
+        key_pem, root_pem = await asyncio.to_thread(self._make_root, serial, now)
         await self.save(
             ca.CAConsulProviderState(id=self.id, private_key=key_pem, root_cert=root_pem)
         )

@@ -8,7 +8,8 @@ import time
 import pytest
 
 from proconsul.mesh.ca.renewal import RootRenewal
-from proconsul.pki.certificates import CertificateError
+from proconsul.pki import agent_ca
+from proconsul.pki.certificates import CertificateError, facts_of, utc
 from tests.support.authority_support import CLUSTER, Datacenter, accepted, made_primary
 
 pytestmark = pytest.mark.virtual_time(deadline_s=86400)
@@ -50,5 +51,7 @@ async def test_a_root_from_a_wrong_clock_is_valid_after_the_correction(year: int
     primary = Datacenter("dc1", ClusterID=CLUSTER)
     primary.now_ns = (year - 1970) * YEAR_S * 10**9
     await primary.ca.initialize_primary()
+    agents_root = agent_ca.create_root(1, utc(primary.now_ns))
     primary.now_ns = time.time_ns()
+    assert facts_of(agents_root.certificate).validity.fault(time.time()) is None
     assert accepted(*await primary.leaf(), primary.roots_pem)
