@@ -21,6 +21,7 @@ IN_CI = {
     ),
 }
 FURTHER = {
+    "a gateway waits months for a leader": str(generate(400112).with_random_features()),
     "a server is enrolled with only a dead one's address": str(
         generate(400080).with_random_features()
     ),

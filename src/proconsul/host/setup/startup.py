@@ -116,6 +116,8 @@ def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:
     is_direct = spec.wan_address == (spec.machine.address, GATEWAY_PORT)
     return [
         program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
+        # A gateway can be critical while there is no leader, and a running Envoy never registers again.
+        "-deregister-after-critical=0s",
         "-address", lan,
         "-wan-address", lan if is_direct else host_port(spec.wan_address),
     ]  # fmt: skip
