@@ -197,8 +197,9 @@ class Router:
         self.changes += 1
 
     def server_set(self, datacenter: str) -> ServerSet:
-        """Returns the capabilities of the servers that are known there, in Raft or not."""
-        return ServerSet(datacenter, [server.replica for server in self.servers(datacenter)])
+        """Returns the capabilities of the servers that gossip knows there, in Raft or not."""
+        servers = self.servers(datacenter)
+        return ServerSet(datacenter, [server.replica for server in servers if not server.is_listed])
 
     def check_write(self, datacenter: str, request: object, via: ServerMeta | None = None) -> None:
         """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits.

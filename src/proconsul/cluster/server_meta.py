@@ -51,6 +51,8 @@ class ServerMeta(Struct, frozen=True):
     """None for Consul, and for builds of ours from before capabilities."""
     offers_reads: bool = False
     """True for a read replica that clients should use now."""
+    is_listed: bool = False
+    """True if only the membership record names it. Its release is unknown, and blocks no write (ADR 76)."""
 
     @property
     def release(self) -> Release:

@@ -46,6 +46,8 @@ CONSUL_1_16 = Release(
 )
 UNANNOUNCED = Release("an older proconsul", Capability(0x7FFFF))
 """The builds of proconsul from before servers announced capabilities, such as 0e5ec51f. Never change it."""
+BASELINE = Release("an older proconsul", Capability(0x1C7BFFFFFF))
+"""Release 0.2.0, which is the oldest that we upgrade from (ADR 76)."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
 GUARDED = ~(UNANNOUNCED.capabilities | Capability.PEERING)
@@ -92,3 +94,8 @@ def proconsul_release(announced: Capability | None) -> Release:
     capabilities = UNANNOUNCED.capabilities | (announced or Capability.NONE)
     is_current = capabilities == THIS_BUILD.capabilities
     return THIS_BUILD if is_current else Release(UNANNOUNCED.label, capabilities)
+
+
+def announced_by(tag: str) -> Capability:
+    """Returns the capabilities in a tag of ours. A missing or malformed one means those of `BASELINE`."""
+    return BASELINE.capabilities | (Capability.from_tag(tag) or Capability.NONE)

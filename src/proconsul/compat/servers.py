@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import reduce
+from operator import and_
 from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
@@ -41,6 +43,13 @@ class ServerSet(NamedTuple):
 
     datacenter: str
     replicas: Sequence[ServerRelease]
+
+    @property
+    def capabilities(self) -> Capability:
+        """The capabilities that all servers have."""
+        return reduce(
+            and_, (server.release.capabilities for server in self.replicas), ~Capability.NONE
+        )
 
     def has(self, needed: Capability) -> bool:
         """Returns True if all servers have these capabilities."""

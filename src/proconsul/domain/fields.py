@@ -59,6 +59,9 @@ class Tag(Flag):
     """`/v1/txn` ignores the client's value."""
     SIDECAR_INHERITS = auto()
     """A sidecar without a value of its own takes that of its service."""
+    DROPPABLE = auto()
+    """Leaving the field out allows no further call. A branch that lacks its capability gets the rest,
+    and not a denial (ADR 76)."""
     KEPT = auto()
     """We store and return what Consul's agents or imports write. Our API and files cannot set the field."""
 

@@ -22,7 +22,7 @@ from proconsul.domain.catalog.types import DIRECT, STRICT, NodeService
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.federation.tombstones import TOMBSTONES
-from proconsul.domain.fields import Field, declared_fields
+from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.kv.txn import TxnRequest
 from proconsul.domain.mesh.intentions.types import DELETE, IntentionRequest
 from proconsul.domain.system_metadata import (
@@ -86,6 +86,12 @@ def guarded_needs(found: Iterable[Requirement]) -> Capability:
     return reduce(or_, (needs for _, needs in found), Capability.NONE) & GUARDED
 
 
+def has_unreadable_restriction(value: Any, known: Capability) -> bool:
+    """Returns True if a kind or a field in use needs more than `known`, and is not `Tag.DROPPABLE`."""
+    needs = guarded_needs(_search(value, _is_restriction))
+    return needs | getattr(value, "NEEDS", Capability.NONE) not in known
+
+
 def may_be_guarded(struct: type) -> bool:
     """Returns False if `guarded_requirements` is empty for all rows of this type."""
     return struct in (list, SystemMetadataEntry) or _may_hold(struct, _is_guarded)
@@ -130,6 +136,10 @@ def _differs_in_consul(field: Field) -> bool:
 
 def _is_guarded(field: Field) -> bool:
     return bool(field.needs & GUARDED)
+
+
+def _is_restriction(field: Field) -> bool:
+    return _is_guarded(field) and Tag.DROPPABLE not in field.tags
 
 
 def _is_unsupported(field: Field) -> bool:

@@ -2,7 +2,7 @@
 
 These are the servers of branches, and in a branch those of all other datacenters. The membership record has
 their names, gateways route by these names, and TLS verifies them. No server is asked to describe itself, so
-a branch supplies no address, version or capability.
+a branch supplies no address, version or capability here. It states its capabilities when it replicates.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import AREA_LISTED, Router
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.federation.membership import Membership
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.client.pool import ConnectionPool
@@ -52,7 +52,8 @@ def listed_servers(record: Membership, identity: Identity) -> Iterator[ServerMet
                 build=identity.build,
                 use_tls=True,
                 is_proconsul=True,
-                announced=THIS_BUILD.capabilities,
+                announced=BASELINE.capabilities,
+                is_listed=True,
             )
 
 

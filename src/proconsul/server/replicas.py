@@ -93,16 +93,13 @@ class ReplicaTracker:
 
     def refusal_among_ours(self, needed: Capability, consequence: str) -> Refusal | None:
         """Returns the error if an older proconsul anywhere lacks a feature that Consul has, or None."""
-        here = self.current()
-        ours = [server for server in here.replicas if server.release.has(Capability.OWN_KINDS)]
-        sets = ServerSet(here.datacenter, ours), *self._our_secondaries()
+        sets = _ours(self.current()), *self._our_secondaries()
         return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), None)
 
     def refusal_in_federation(self, needed: Capability, consequence: str) -> Refusal | None:
         """Returns the error if any server of any datacenter, even Consul's, lacks a capability, or None."""
         for name in self._router.datacenters():
-            servers = ServerSet(name, [server.replica for server in self._router.servers(name)])
-            if refusal := servers.refusal(needed, consequence):
+            if refusal := self._router.server_set(name).refusal(needed, consequence):
                 return refusal
         return None
 
@@ -112,8 +109,12 @@ class ReplicaTracker:
         return bool(servers) and all(server.has(needed) for server in servers)
 
     def _our_secondaries(self) -> Iterator[ServerSet]:
-        """Yields our servers in other datacenters. No upgrade would give Consul's the capability."""
+        """Yields our servers in other full members. No upgrade would give Consul's the capability."""
         for name in self._router.datacenters():
             if name != self._identity.datacenter:
-                servers = self._router.servers(name)
-                yield ServerSet(name, [server.replica for server in servers if server.is_proconsul])
+                yield _ours(self._router.server_set(name))
+
+
+def _ours(servers: ServerSet) -> ServerSet:
+    ours = [server for server in servers.replicas if server.release.has(Capability.OWN_KINDS)]
+    return ServerSet(servers.datacenter, ours)

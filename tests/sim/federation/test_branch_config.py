@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat import releases
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.servers import ServerSet
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.administration import administrator
 from tests.support.simulation.federation import Federation
@@ -119,3 +122,23 @@ def test_the_sources_of_branches_and_peers_leave_other_intentions_their_ids(
     s1.run("intention create dc:dc2/web db")
     assert s1.http("DELETE", path)
     assert not s1.get("/v1/connect/intentions/check?source=web&destination=db")["Allowed"]
+
+
+@starts_from(hub_and_branch)
+def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def copy() -> str:
+        federation.sleep(3)
+        return federation["t1"].try_run("config read -kind service-intentions -name stock").output
+
+    # `Datacenter` stands for a restriction that is newer than the oldest release.
+    older = releases.Release("older", releases.BASELINE.capabilities & ~Capability.BRANCHES)
+    monkeypatch.setattr(releases, "BASELINE", older)
+    source = {"Name": "till", "Datacenter": "dc2", "Action": "allow"}
+    assert federation["s1"].try_run("intention create web stock")  # 0.2.0 cannot replace this row.
+    with monkeypatch.context() as before_upgrade:
+        before_upgrade.setattr(ServerSet, "capabilities", older.capabilities)
+        _write(federation, _intentions("stock") | {"Sources": [source]})
+        assert [row["Action"] for row in json.loads(copy())["Sources"]] == ["deny"]
+    assert json.loads(copy())["Sources"][0].items() >= source.items()

@@ -11,10 +11,13 @@ from typing import Any
 
 from msgspec import UNSET
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import THIS_BUILD, announced_by
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.branch_config.entries import entry_for, intention_for
+from proconsul.domain.branch_config.readable import readable_entries, readable_intention
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
@@ -117,26 +120,31 @@ class BranchCopies:
         self, request: DCSpecificRequest, call: Call
     ) -> IndexedGenericConfigEntries:
         """Returns the branch's copies of the entries of the requested kinds."""
-        copy = partial(entry_for, branch=self._branch(call))
+        branch = self._branch(call)
+        known = announced_by(request.capabilities or "")
 
         def query() -> Steps[QueryResult[IndexedGenericConfigEntries]]:
             index, entries, watch = self._store.config_entries.all()
             named = [entry for entry in entries if entry.KIND in kinds]
-            copies = tuple((yield from _copies(named, copy)))
+            copies = tuple((yield from _entry_copies(named, branch, known)))
             return QueryResult(index, IndexedGenericConfigEntries(entries=copies), watch)
 
         kinds = set(request.kinds or ())
         return await scan(self._context, request, lambda: run_steps(query()), until_changed=True)
 
     async def intentions(self, request: DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
-        copy = partial(entry_for, branch=self._branch(call))
+        branch = self._branch(call)
+        known = announced_by(request.capabilities or "")
+
+        def copy(row: ixn.Intention) -> ixn.Intention:
+            return intention_for(readable_intention(row, known))
 
         def query() -> Steps[QueryResult[ixn.IndexedIntentions]]:
             index, stored, watch = self._store.intentions.stored()
             response = ixn.IndexedIntentions(
                 data_origin=ixn.ORIGIN_ENTRIES if self._store.intentions.is_migrated else UNSET,
-                intentions=(yield from _copies(stored.rows, intention_for)),
-                entries=(yield from _copies(stored.entries, copy)),
+                intentions=(yield from _copies(stored.rows, copy)),
+                entries=(yield from _entry_copies(stored.entries, branch, known)),
             )
             return QueryResult(index, response, watch)
 
@@ -178,6 +186,13 @@ class BranchCopies:
 
 def _copies(rows: Any, copy: Callable[[Any], object]) -> Steps[list[Any]]:
     return list(filter(None, (yield from map_rows(rows, copy))))
+
+
+def _entry_copies(entries: Any, branch: str, known: Capability) -> Steps[list[Any]]:
+    copies = yield from _copies(entries, partial(entry_for, branch=branch))
+    return (
+        copies if known == THIS_BUILD.capabilities else (yield from readable_entries(copies, known))
+    )
 
 
 def branch_copies(context: ServerContext) -> Subsystem:

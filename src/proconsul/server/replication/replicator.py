@@ -57,6 +57,8 @@ class ReplicationSource(NamedTuple):
     verify: Callable[[str], Awaitable[object]] | None = None
     """Raises unless the token gets complete lists from the right cluster. Equal results of two calls mean
     that this also held between them. It is None for a replica that checks its own deletions."""
+    capabilities: Callable[[], str] = str
+    """Returns the capabilities on which the primary's responses depend. A change starts a full comparison."""
 
 
 class RateLimits(Struct, frozen=True):
@@ -192,6 +194,8 @@ class Replicator:
         self.round_ended = Signal()
         self._verified: tuple[str, object] = ("", None)
         """The token and the result of the last check. It is valid while `status.remote_index` is not 0."""
+        self._capabilities = ""
+        """Those with which the last round began."""
 
     async def run(self, replica: Replica[Rows] | None = None) -> None:
         """Replicates until it is cancelled. Each term of leadership starts with a full comparison.
@@ -208,7 +212,7 @@ class Replicator:
                     await (self._round(replica, token) if replica else self._round_once(token))
                 except (ProconsulError, TimeoutError) as error:
                     self._failed(error)
-                    async with self._until_token_changes(token):
+                    async with self._until_source_changes(token):
                         await self._source.appeared.wait(backoff.fail())
                 else:
                     backoff.reset()
@@ -218,9 +222,11 @@ class Replicator:
     async def _round(self, replica: Replica[Rows], token: str) -> None:
         status = self.status
         fetched = None
-        if token != self._verified[0]:
+        capabilities = self._source.capabilities()
+        if token != self._verified[0] or capabilities != self._capabilities:
             status.remote_index = 0
-        async with self._until_token_changes(token):
+        self._capabilities = capabilities
+        async with self._until_source_changes(token):
             fetched = await self._fetch(replica, token, status.remote_index)
         if fetched is None or token != self._source.token():
             status.remote_index = 0
@@ -260,15 +266,17 @@ class Replicator:
         return index, rows
 
     @asynccontextmanager
-    async def _until_token_changes(self, token: str) -> AsyncIterator[None]:
-        """Leaves the block early, without an error, once the replication token is another one."""
+    async def _until_source_changes(self, token: str) -> AsyncIterator[None]:
+        """Leaves the block early, without an error, once the token or the capabilities have changed."""
         loop = asyncio.get_running_loop()
         limit = asyncio.timeout(None)
         timer: asyncio.TimerHandle
 
         def poll() -> None:
             nonlocal timer
-            if self._source.token() == token:
+            if self._source.capabilities() != self._capabilities:
+                limit.reschedule(loop.time())
+            elif self._source.token() == token:
                 timer = loop.call_later(TOKEN_POLL_S, poll)
             else:
                 self._log.info("the replication token changed, forcing a full sync")

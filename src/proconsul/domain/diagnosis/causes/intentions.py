@@ -66,10 +66,10 @@ WITHHELD = Cause(
     "intention-withheld",
     Component.INTENTIONS,
     Severity.CRITICAL,
-    "An intention needs a JWT or a header's value, which a branch does not get by default.",
+    "An intention needs a JWT, a header's value or a newer release, which a branch lacks.",
     investigate(
         "at the centre, name {datacenter} under `branches` in the Meta of the service-intentions"
-        " entry, and of its JWT providers"
+        " entry, and of its JWT providers. If its servers run an older release, upgrade them"
     ),
 )
 CENTRE_DECIDES = Cause(

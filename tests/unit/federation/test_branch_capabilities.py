@@ -1,0 +1,85 @@
+"""A branch gets only what it can read, and a restriction that it cannot read is a denial (ADR 76)."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import pytest
+
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import BASELINE, GUARDED, THIS_BUILD
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.branch_config.entries import entry_for
+from proconsul.domain.branch_config.readable import DENIABLE_KINDS, readable_entries
+from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
+from proconsul.domain.requirements import (
+    guarded_needs,
+    guarded_requirements,
+    has_unreadable_restriction,
+)
+from proconsul.util.steps import run_to_completion
+from tests.support.filled_structs import filled
+
+NEWER = Capability.WITHDRAWALS
+
+
+class Source(SourceIntention, frozen=True, gc=False):
+    hours: Annotated[str, NEWER] = ""
+    owner: Annotated[str, NEWER, Tag.DROPPABLE] = ""
+
+
+class Intentions(c.ServiceIntentionsConfigEntry, frozen=True, gc=False):
+    hours: Annotated[str, NEWER] = ""
+
+
+class RoutePolicy(c.RoutePolicyConfigEntry, frozen=True, gc=False):
+    hours: Annotated[str, NEWER] = ""
+
+
+def sent(*entries: c.ConfigEntry, known: Capability = BASELINE.capabilities) -> list[Any]:
+    return run_to_completion(readable_entries(entries, known))
+
+
+def actions(entry: Intentions) -> list[tuple[str, str]]:
+    return sorted((source.name, source.action) for source in sent(entry)[0].sources)
+
+
+def test_only_the_source_with_an_unreadable_restriction_is_denied() -> None:
+    sources = [
+        Source("a", "allow", hours="9-17"),
+        Source("a", "allow"),
+        Source("b", "allow", owner="me"),
+    ]
+    assert actions(Intentions(name="web", sources=[*sources])) == [("a", "deny"), ("b", "allow")]
+
+
+def test_an_unreadable_restriction_of_a_whole_entry_denies_all_callers() -> None:
+    entry = Intentions(name="web", sources=[Source("a", "allow")], hours="9-17")
+    assert actions(entry) == [("*", "deny"), ("a", "deny")]
+
+
+def test_a_gateway_gets_no_route_while_a_policy_is_unreadable() -> None:
+    route = c.HTTPRouteConfigEntry(name="wider")
+    assert route in sent(route, RoutePolicy(name="admin"))
+    assert route not in sent(route, RoutePolicy(name="admin", hours="9-17"))
+
+
+@pytest.mark.parametrize("kind", c.ENTRY_TYPES)
+def test_a_copy_needs_no_capability_that_the_branch_lacks(kind: str) -> None:
+    entry = filled(c.ENTRY_TYPES[kind], str, "^$")
+    assert sent(entry, known=THIS_BUILD.capabilities) == [entry]
+    for missing in GUARDED:
+        assert missing not in guarded_needs(guarded_requirements(sent(entry, known=~missing)))
+
+
+def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
+    kinds = [struct for kind, struct in c.ENTRY_TYPES.items() if kind not in DENIABLE_KINDS]
+    copied = [struct for struct in kinds if entry_for(struct(meta={"branches": "*"}), "shop")]
+    assert c.ServiceConfigEntry in copied
+    for struct in (*copied, ACLToken, ACLRole, ACLPolicy):
+        assert not has_unreadable_restriction(filled(struct, str, "^$"), BASELINE.capabilities), (
+            f"An older branch would ignore a part of {struct.__name__}. If that allows nothing more, give"
+            " the field Tag.DROPPABLE. Otherwise add a denial to domain/branch_config/readable.py"
+        )
