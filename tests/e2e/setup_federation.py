@@ -103,7 +103,7 @@ class SetupFederation:
         self.web.until(CALL, "hello from dc2")
 
     def start_service(self, node: Node, service: str) -> None:
-        """Starts `web` or `api` with its sidecar by hand, since older builds lack `services add`."""
+        """Starts `web` or `api` with its sidecar by hand."""
         created = self.first.run(f"proconsul acl token create -service-identity {service}")
         (token,) = re.findall(r"SecretID: +(\S+)", created)
         node.until(f"proconsul acl token read -self -token {token}")

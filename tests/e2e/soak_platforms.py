@@ -12,7 +12,7 @@ from tests.e2e.bare_machines import SLOW_S, add_layer, boot, build, packages, ru
 from tests.e2e.test_life_cycle import AS_NOBODY, CALL, HEAL_S, follow_readme
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 from tests.support import peers
-from tests.support.previous_build import BEFORE_PORTABLE_PACKAGES, extract_previous
+from tests.support.previous_build import extract_previous
 
 __all__ = ["packages"]
 
@@ -58,9 +58,9 @@ def release(packages: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory: pytest.TempPathFactory, packages: Path) -> Path:
-    """A directory with packages in the earlier layout."""
+    """A directory with the packages of the oldest supported release."""
     if not (dist := packages / "previous").exists():
-        source = extract_previous(tmp_path_factory.mktemp("source"), ".", BEFORE_PORTABLE_PACKAGES)
+        source = extract_previous(tmp_path_factory.mktemp("source"), ".")
         run("make", "dist", "-C", source, f"DIST={dist}", f"PYTHON={sys.executable}")
     return dist
 
@@ -142,7 +142,7 @@ def test_the_readme_leads_to_a_call_on_debian_12_that_outlasts_an_upgrade_of_pyt
         assert first.types(CALL) == "m2"
 
 
-def test_a_package_for_one_python_is_upgraded_and_restored(
+def test_the_previous_package_is_upgraded_and_restored(
     tmp_path: Path, previous: Path, packages: Path
 ) -> None:
     shutil.copytree(previous, tmp_path / "previous")
@@ -153,7 +153,6 @@ def test_a_package_for_one_python_is_upgraded_and_restored(
         _set_up(machine)
         _check_only_the_agent_restarts(machine, "apt-get install -y ./dist/*.deb")
         _check_python(machine, "3.11")
-        assert not machine.types("find /usr/lib/proconsul/lib -type f ! -name proconsul.pth")
         _check_only_the_agent_restarts(machine, old)
         machine.types(STEPS["remove"], SLOW_S)
         assert not machine.types("find /usr -name '*consul*'")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.setup_federation import CALL, GET, Node, SetupFederation, setup_federation
-from tests.support.previous_build import BEFORE_SOCKETS, extract_previous
+from tests.support.previous_build import extract_previous, write_following
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1200)]
 
@@ -18,12 +18,7 @@ SAVE = "proconsul kv put kept yes && proconsul snapshot save old.snap && procons
 
 
 def _upgrade(federation: SetupFederation, nodes: list[Node]) -> None:
-    """Replaces one agent at a time, while the Envoys keep running. No call may fail.
-
-    A client that stops leaves the catalog, so its service and its gateway need a second instance.
-    """
-    spare = next(node for node in nodes if node.name == "t1")
-    federation.start_service(spare, "api")
+    """Replaces one agent at a time, while the Envoys keep running. No call may fail."""
     federation.web.run(f"while sleep 0.1; do {CALL}; done > calls 2>&1 & calls=$!")
     for node in nodes:
         node.stop("agent", signal="TERM")
@@ -38,7 +33,6 @@ def _upgrade(federation: SetupFederation, nodes: list[Node]) -> None:
     calls = federation.web.run("cat calls").splitlines()
     print(f"{len(calls)} calls during the upgrade")
     assert set(calls) == {"hello from dc2"}
-    spare.run("proconsul services deregister api.hcl")
 
 
 def _assert_listed(federation: SetupFederation) -> None:
@@ -71,7 +65,6 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
     dc2 = {"t1": BOTH, "stolen": "client", "c2": "client"}
     with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
         s1, s2, s3, gw1, c1, t1, stolen, c2 = federation.nodes
-        assert "Unknown command" in s1.shell.tries("proconsul machines list")[0]
         s1.until("proconsul operator raft list-peers", "( true .*){3}")
         for server in (s1, t1):
             server.run(SAVE)
@@ -90,27 +83,12 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
         stolen.run("! proconsul kv get kept")
 
 
-def test_an_upgrade_from_the_build_before_sockets_fails_no_call(tmp_path: Path) -> None:
-    """dc1 needs two gateways, because that build does not announce its stop (ADR 52).
-
-    The other servers take the stop for a crash, and withdraw the gateway on that machine.
-    """
-    dc1 = {"s1": BOTH, "s2": "server", "s3": BOTH, "c1": "client"}
-    dc2 = {"t1": BOTH, "c2": "client"}
-    build = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
-    with setup_federation(tmp_path, dc1, dc2, build) as federation:
-        s1, s2, s3, c1, t1, c2 = federation.nodes
-        s1.until("proconsul operator raft list-peers", "( true .*){3}")
-        _upgrade(federation, [s3, s2, s1, t1, c2, c1])
-        federation.assert_whole()
-
-
-def test_an_upgrade_under_writes_loses_none_and_gives_each_datacenter_one_cluster_id(
+def test_an_upgrade_under_writes_loses_none_and_keeps_each_cluster_id(
     tmp_path: Path,
 ) -> None:
     dc1 = {"s1": BOTH, "s2": "server", "s3": "server"}
     dc2 = {"t1": BOTH, "t2": "server", "t3": "server"}
-    build = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
+    build = extract_previous(tmp_path)
     with setup_federation(tmp_path, dc1, dc2, build) as federation:
         s1, s2, s3, t1, t2, t3 = nodes = federation.nodes
         for node in nodes:
@@ -166,3 +144,37 @@ def test_a_federation_that_was_never_upgraded_is_rebuilt_by_this_build(tmp_path:
         _lose_and_rebuild(federation, s1, "own")
         _assert_listed(federation)
         s1.run("proconsul tls ca rotate")
+
+
+def test_a_branch_that_is_upgraded_last_denies_what_it_cannot_read(tmp_path: Path) -> None:
+    following = write_following(tmp_path / "following")
+    dc1 = {"s1": BOTH, "c1": "client"}
+    dc2 = {"t1": BOTH, "t2": "server"}
+    source = {"Name": "web", "Action": "allow", "Steward": "ann"}
+    entry = json.dumps({"Kind": "service-intentions", "Name": "api", "Sources": [source]})
+    copy = f"{GET}/config/service-intentions/api?dc=dc2"
+
+    def upgrade(node: Node, build: Path | str) -> None:
+        node.stop("agent", signal="TERM")
+        node.run(f"BUILD={build}")
+        node.start("agent")
+        node.until("curl -sS localhost:8500/v1/status/leader", ":8300")
+
+    with setup_federation(tmp_path, dc1, dc2, extract_previous(tmp_path)) as federation:
+        s1, c1, t1, t2 = federation.nodes
+        s1.until("proconsul federation confine dc2")
+        s1.run(SAVE)
+        for node in (s1, c1):
+            upgrade(node, following)
+        c1.until(CALL, "hello from dc2")
+        s1.run(f"echo '{entry}' | proconsul config write -")
+        s1.until(copy, '"deny"')
+        c1.until(f"! {CALL}")
+        upgrade(t1, following)
+        assert '"deny"' in s1.until(copy, '"Action"')
+        upgrade(t2, following)
+        s1.until(copy, '"Steward":"ann"')
+        c1.until(CALL, "hello from dc2")
+        s1.run("proconsul snapshot restore old.snap")
+        assert s1.run("proconsul kv get kept") == "yes"
+        c1.until(CALL, "hello from dc2")

@@ -62,9 +62,6 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         until_seen(machine, "consul kv get kept", "^yes$")
         assert machine.types(ENVOY_PID) == envoy
         _check_the_gateway_reads_no_secret(machine)
-        _return_to_the_shared_group(machine)
-        machine.types("/var/lib/dpkg/info/proconsul.postinst configure 0.1.0", SLOW_S)
-        _check_the_gateway_reads_no_secret(machine)
 
         machine.types(STEPS["remove"], SLOW_S)
         assert machine.types(STATES) == "inactive inactive"
@@ -78,17 +75,6 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         assert machine.types(CONTENTS) == contents
         assert "Kept the files" in machine.types(setup, SLOW_S)
         assert machine.types("proconsul kv get kept") == "yes"
-
-
-def _return_to_the_shared_group(machine: Machine) -> None:
-    """Runs the gateway as version 0.1.0 did."""
-    machine.types(
-        "usermod -g proconsul proconsul-gateway && chgrp proconsul /etc/proconsul/tokens/gateway"
-        " && groupdel proconsul-gateway"
-        r" && printf '[Service]\nGroup=proconsul\nInaccessiblePaths=-/etc/proconsul/secrets.hcl\n'"
-        " > /etc/systemd/system/proconsul-gateway.service.d/00-old.conf"
-        " && systemctl daemon-reload && systemctl restart proconsul-gateway"
-    )
 
 
 def _check_the_gateway_reads_no_secret(machine: Machine) -> None:

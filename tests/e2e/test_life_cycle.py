@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -14,17 +13,14 @@ from tests.e2e.bare_machines import (
     NEW,
     ROOT,
     SLOW_S,
-    boot,
     install,
     packages,
     power_off,
     power_on,
     reboot,
-    run,
     steps_of,
 )
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
-from tests.support.previous_build import BEFORE_SOCKETS, extract_previous
 
 __all__ = ["packages"]
 
@@ -303,73 +299,3 @@ def _upgrade_under_lookups(machine: Machine) -> float:
     until_seen(machine, "proconsul status", f"version {NEW}.*Everything works", HEAL_S)
     times = re.findall(r"(?m)^[\d.]+$", machine.types("sleep 1; kill $!; cat answered"))
     return max(float(later) - float(earlier) for earlier, later in pairwise(times))
-
-
-@pytest.mark.soak
-def test_machines_of_the_previous_package_get_the_application_once_all_servers_are_upgraded(
-    tmp_path: Path, packages: Path
-) -> None:
-    (tmp_path / "previous").mkdir()
-    source = extract_previous(tmp_path / "previous", ".")
-    run("make", "dist", "-C", source, f"PYTHON={sys.executable}")
-    old = (
-        "apt-get install -y --allow-downgrades /mnt/machines/previous/dist/proconsul{,-envoy}_*.deb"
-    )
-    grant = "proconsul machines grant dc2/m2 api"
-    with some_machines(tmp_path, (1, 2), only_gateways((1,), (2, 12))) as (first, second):
-        boot([first, second], packages)
-        for machine in (first, second):
-            machine.types(old, SLOW_S)
-        _start_applications([first, second])
-        found = FOUND.replace("-service api", "-token-file /etc/proconsul/tokens/management")
-        _join(second, JOIN, first.types(found, SLOW_S))
-
-        first.types(STEPS["upgrade"], SLOW_S)
-        until_seen(first, grant, "upgrade the server m2", HEAL_S)
-        assert first.tries(grant)[1] == 1
-        second.types(STEPS["upgrade"], SLOW_S)
-        until_seen(first, f"{grant} && echo done", "done$", HEAL_S)
-        second.types(ADD_API, SLOW_S)
-        first.types(ADD_WEB, SLOW_S)
-        until_seen(first, f"{CALL} -m 3", "^m2$", HEAL_S)
-
-        for machine in (first, second):
-            machine.types("proconsul setup", SLOW_S)
-        _until_works(first, second)
-        _boot_with_new_address(second)
-        reboot(first)
-        _until_works(first, second)
-
-
-@pytest.mark.soak
-def test_envoys_move_to_sockets_with_an_upgrade_and_back_with_a_downgrade(
-    tmp_path: Path, packages: Path
-) -> None:
-    (tmp_path / "previous").mkdir()
-    source = extract_previous(tmp_path / "previous", ".", BEFORE_SOCKETS)
-    run("make", "dist", "-C", source, f"PYTHON={sys.executable}")
-    old = "dpkg -i /mnt/machines/previous/dist/proconsul_*.deb"
-    pids = f"systemctl show -P MainPID {' '.join(ENVOYS)}"
-    with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as (first, second):
-        install([first, second], packages)
-        first.types(old, SLOW_S)
-        _start_applications([first, second])
-        _join(second, JOIN, first.types(FOUND, SLOW_S))
-        second.types(ADD_API, SLOW_S)
-        first.types(ADD_WEB, SLOW_S)
-        for finish in (f"systemctl try-restart {' '.join(ENVOYS)}", "proconsul setup"):
-            _until_works(first, second, CALL_BY_PORT)
-            assert first.types("curl -s localhost:19443/ready") == "LIVE"
-            before = first.types(pids)
-            assert "until you restart them" in first.types(STEPS["upgrade"], SLOW_S)
-            exposed = f"version {NEW}(.*does not use its Unix sockets yet){{2}}"
-            until_seen(first, "proconsul status", exposed, HEAL_S)
-            assert first.types(pids) == before
-            first.types(finish, SLOW_S)
-            _until_works(first, second, CALL_BY_PORT)
-            _check_no_local_user_takes_over_an_envoy(first, name_ports=())
-            before = first.types(pids)
-            first.types("proconsul setup", SLOW_S)
-            assert first.types(pids) == before
-            first.types(old, SLOW_S)
-        _until_works(first, second, CALL_BY_PORT)

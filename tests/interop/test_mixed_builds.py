@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,29 +10,23 @@ from typing import Any
 
 import pytest
 
-from proconsul.compat.capabilities import Capability
 from tests.interop.agent_support import (
     KEEP_DEAD,
     OURS,
-    ROOT,
     STEADY,
     AgentProcess,
     Agents,
     ready,
     until,
 )
-from tests.support.previous_build import extract_previous
+from tests.support.previous_build import extract_previous, write_following
 
 pytestmark = pytest.mark.peer
 
 Build = tuple[str, ...]
 ENTRY = "/v1/config/terminating-gateway/edge"
 PLAIN = {"Kind": "terminating-gateway", "Name": "edge", "Services": [{"Name": "db"}]}
-NEWER = PLAIN | {"Services": [{"Name": "db", "DisableAutoHostRewrite": True}]}
-PEERING_ENTRIES = (
-    {"Kind": "exported-services", "Name": "default"},
-    {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}},
-)
+NEWER = PLAIN | {"Services": [{"Name": "db", "Steward": "ann"}]}
 
 
 def build_in(directory: Path) -> Build:
@@ -47,24 +40,7 @@ def previous(tmp_path_factory: pytest.TempPathFactory) -> Build:
 
 @pytest.fixture(scope="module")
 def following(tmp_path_factory: pytest.TempPathFactory) -> Build:
-    """A build whose services have the field `Steward`."""
-    directory = tmp_path_factory.mktemp("following")
-    package = shutil.copytree(ROOT / "src/proconsul", directory / "src/proconsul")
-    for file, before, line in (
-        (
-            "compat/capabilities.py",
-            "@property",
-            f"SERVICE_STEWARD = 1 << {(~Capability.NONE).value.bit_length()}",
-        ),
-        (
-            "domain/catalog/types.py",
-            "enable_tag_override:",
-            "steward: Annotated[Later[str], Capability.SERVICE_STEWARD] = UNSET",
-        ),
-    ):
-        path = package / file
-        path.write_text(path.read_text().replace(before, f"{line}\n    {before}", 1))
-    return build_in(directory)
+    return build_in(write_following(tmp_path_factory.mktemp("following")).parent)
 
 
 @pytest.fixture
@@ -118,31 +94,26 @@ def wait_for_refusal(agent: AgentProcess, path: str, body: Any, pattern: str) ->
 
 
 def test_a_newer_field_is_refused_until_all_servers_are_upgraded(
-    agents: Agents, previous: Build
+    agents: Agents, previous: Build, following: Build
 ) -> None:
-    new, other, old = servers = quorum(agents, OURS, OURS, previous)
-    client = ready(agents.client(OURS, "c1", new))
-    refusal = "cannot store Entry.Services.DisableAutoHostRewrite: upgrade the server s3"
+    new, other, old = servers = quorum(agents, following, following, previous)
+    client = ready(agents.client(following, "c1", new))
+    refusal = "cannot store Entry.Services.Steward: upgrade the server s3"
     for leader in (old, new):
         let_lead(leader)
         for agent in (new, other, client):
             wait_for_refusal(agent, "/v1/config", NEWER, refusal)
-        for entry in PEERING_ENTRIES:
-            wait_for_refusal(new, "/v1/config", entry, "upgrade the server s3")
         until(lambda: client.put("/v1/config", PLAIN))
-    status, _, error = new.request("POST", "/v1/peering/token", {"PeerName": "east"})
-    assert (status, b"upgrade the server s3" in error) == (500, True), error
 
     old.stop()
     wait_for_refusal(new, "/v1/config", NEWER, refusal)
-    restart(old, OURS)
-    for entry in (NEWER, *PEERING_ENTRIES):
-        until(lambda entry=entry: client.put("/v1/config", entry))
+    restart(old, following)
+    until(lambda: client.put("/v1/config", NEWER))
     until(lambda: all(s.get(f"{ENTRY}?stale")["Services"] == NEWER["Services"] for s in servers))
 
 
 def test_a_downgrade_starts_only_if_it_loses_nothing(
-    agents: Agents, previous: Build, tmp_path: Path
+    agents: Agents, previous: Build, following: Build, tmp_path: Path
 ) -> None:
     backups = tmp_path / "backups"
     backups.mkdir()
@@ -153,12 +124,12 @@ def test_a_downgrade_starts_only_if_it_loses_nothing(
         return server.get("/v1/internal/federation/servers")["Snapshots"]["Last"]
 
     first = until(last_backup)
-    ready(restart(server, OURS)).put("/v1/config", NEWER)
+    ready(restart(server, following)).put("/v1/config", NEWER)
     assert until(last_backup) == first
     assert restart(server, previous, signal.SIGKILL).wait_exit() != 0
-    assert "type 63: upgrade this server" in server.log()
+    assert "need SERVICE_STEWARD" in server.log()
 
-    assert ready(restart(server, OURS)).get(ENTRY)["Services"] == NEWER["Services"]
+    assert ready(restart(server, following)).get(ENTRY)["Services"] == NEWER["Services"]
     server.put("/v1/config", PLAIN)
     assert ready(restart(server, previous)).get(ENTRY)["Services"] == PLAIN["Services"]
     assert until(last_backup) == first
@@ -167,19 +138,19 @@ def test_a_downgrade_starts_only_if_it_loses_nothing(
 
 
 def test_an_older_server_joins_only_while_no_newer_field_is_stored(
-    agents: Agents, previous: Build
+    agents: Agents, previous: Build, following: Build
 ) -> None:
-    leader = ready(agents.server(OURS, "s1"))
+    leader = ready(agents.server(following, "s1"))
     leader.put("/v1/config", NEWER)
     snapshot = leader.request("GET", "/v1/snapshot")[2]
     old = agents.client(previous, "s2", leader, server=True)
-    until(lambda: "cannot share Services.DisableAutoHostRewrite" in leader.log())
+    until(lambda: "cannot share Services.Steward" in leader.log())
     assert list(peers(leader)) == ["s1"]
 
     leader.put("/v1/config", PLAIN)
-    restart(leader, OURS)  # or wait a minute, until the leader looks at all members again
+    restart(leader, following)  # or wait a minute, until the leader looks at all members again
     until(lambda: old.get(f"{ENTRY}?stale")["Services"] == PLAIN["Services"])
-    wait_for_refusal(leader, "/v1/snapshot?force", snapshot, "Rewrite.*upgrade the server s2")
+    wait_for_refusal(leader, "/v1/snapshot?force", snapshot, "Steward.*upgrade the server s2")
 
 
 @pytest.mark.soak

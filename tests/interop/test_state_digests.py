@@ -19,7 +19,6 @@ from tests.interop.agent_support import (
     until,
 )
 from tests.support.digest_support import edit_snapshot
-from tests.support.previous_build import BEFORE_SOCKETS, extract_previous
 
 pytestmark = [*needs_consul, pytest.mark.extended, pytest.mark.timeout(400)]
 
@@ -72,20 +71,15 @@ def test_a_server_that_starts_from_an_edited_snapshot_exits_and_is_repaired(agen
     assert "Y29ycnVwdA==" in faulty.cli(OURS, "snapshot", "decode", str(kept))[1]
 
 
-def test_consul_and_an_older_release_ignore_checkpoints(agents: Agents, tmp_path: Path) -> None:
+def test_consul_ignores_checkpoints(agents: Agents) -> None:
     ours = [_start(agents, _OFTEN, name) for name in ("s1", "s2", "s3")]
     until(ours[0].leader)
-    source = extract_previous(tmp_path, commit=BEFORE_SOCKETS)
-    others = [
-        _start(agents, THEIRS, "consul"),
-        _start(agents, ("env", f"PYTHONPATH={source}", *OURS), "older"),
-    ]
+    consul = _start(agents, THEIRS, "consul")
     for value in (b"before", b"after"):
         until(lambda value=value: ours[0].put("/v1/kv/k", value))
-        until(lambda value=value: all(_value(server) == value for server in others))
+        until(lambda value=value: _value(consul) == value)
         index = ours[0].index("/v1/kv/k")
         until(lambda index=index: all(_gauge(server, "verifiedIndex") > index for server in ours))
     assert not any(_gauge(server, "alerts") for server in ours)
-    for server in others:
-        assert "unknown message type" not in server.log()
-        assert "StateDigest" not in server.log()
+    assert "unknown message type" not in consul.log()
+    assert "StateDigest" not in consul.log()

@@ -15,7 +15,6 @@ from tests.support.previous_build import extract_previous
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
-RELEASE_0_2 = "ebf0695aa"
 SOURCES = [{"Name": "new", "Action": "allow"}, {"Name": "*", "Action": "deny"}]
 ENTRY = {"Kind": "service-intentions", "Name": "db", "Sources": SOURCES}
 
@@ -26,7 +25,7 @@ def allowed(server: AgentProcess) -> set[str]:
 
 
 def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) -> None:
-    previous = build_in(extract_previous(tmp_path, commit=RELEASE_0_2).parent)
+    previous = build_in(extract_previous(tmp_path).parent)
     with closing(Agents(tmp_path)) as agents:
         new, _, old = servers = quorum(agents, OURS, OURS, previous)
 

@@ -1,17 +1,17 @@
-"""The source of the build from which upgrades are tested."""
+"""The source of the release from which upgrades are tested, and of a possible next one."""
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-PREVIOUS = "0e5ec51f"
-BEFORE_SOCKETS = "7d10df9c"
-"""The last build whose `setup` and `services add` connected Envoys by TCP."""
-BEFORE_PORTABLE_PACKAGES = "ffeeb85d"
-"""A late build whose package fits only one version of Python."""
+from proconsul.compat.capabilities import Capability
+
+PREVIOUS = "ebf0695aa"
+"""Release 0.2.0."""
 
 
 def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS) -> Path:
@@ -24,3 +24,21 @@ def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS)
         pytest.skip(f"this checkout lacks the commit {commit}: run git fetch --unshallow")
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
     return directory / part
+
+
+def write_following(directory: Path) -> Path:
+    """Returns the source of this build with a new field `Steward` in services, links and intentions."""
+    package = shutil.copytree(
+        Path(__file__).parents[2] / "src/proconsul", directory / "src/proconsul"
+    )
+    bit = (~Capability.NONE).value.bit_length()
+    field = "steward: Annotated[Later[str], Capability.SERVICE_STEWARD] = UNSET"
+    for file, before, line in (
+        ("compat/capabilities.py", "@property", f"SERVICE_STEWARD = 1 << {bit}"),
+        ("domain/catalog/types.py", "enable_tag_override:", field),
+        ("domain/mesh/config_entries/terminating_gateway.py", "disable_auto_host_rewrite:", field),
+        ("domain/mesh/config_entries/service_intentions.py", "sameness_group:", field),
+    ):
+        path = package / file
+        path.write_text(path.read_text().replace(before, f"{line}\n    {before}", 1))
+    return package.parent

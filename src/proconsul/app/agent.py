@@ -124,6 +124,10 @@ class _Process:
 
     async def run(self) -> int:
         config = self._config
+        if config.agent_ca.enabled:
+            from proconsul.cluster.unfinished_migration import check_directory
+
+            check_directory(Path(config.data_dir), config.datacenter)
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         settings = build.runtime_config(config, self._tokens)
         core = self._core(settings)

@@ -13,7 +13,7 @@ from urllib.parse import unquote
 from proconsul.cluster.identity import Identity
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_name
-from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
+from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, ListedMachine, Revoked
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.server_names import URI_PREFIX, server_name
 from proconsul.net.stream import PeerInfo
@@ -67,8 +67,8 @@ class PeerAdmission:
             return Refusal(
                 f"a datacenter that was removed, stop its agents: datacenter={min(names)}"
             )
-        if not (record.is_strict or record.machines):
-            return None
+        if not (record.machines or UNLISTED_KEYS.id in record.revocations):
+            return None  # The CA is not managed, or this agent has lost its copy and needs another.
         if not (uri := len(peer.uris) == 1 and _AGENT_URI.fullmatch(peer.uris[0])):
             return Refusal("a certificate that names no machine")
         datacenter = uri[1]
@@ -108,7 +108,7 @@ class PeerAdmission:
         if (machine := record.machine(datacenter, node, key_id)) is None:
             if record.revocation(Revoked.KEY, key_id, datacenter):
                 return Refusal("is revoked")
-            return Refusal("is not listed") if record.is_strict else None
+            return Refusal("is not listed")
         if not record.is_active(machine, self.identity.datacenter):
             return Refusal("is revoked")
         return None if machine.is_server == is_server else Refusal("is not listed in this role")
@@ -121,8 +121,7 @@ class PeerAdmission:
         record = self.record
         if not (machines := lookup(record.machines, by_name, (datacenter, node))):
             return record.is_pruned_name(datacenter, node)
-        # Until the record is strict, an older build may have enrolled a successor without listing it.
-        return record.is_strict and not any(
+        return not any(
             record.is_active(machine, self.identity.datacenter)
             and (machine.is_server or not as_server)
             for machine in machines

@@ -216,9 +216,9 @@ class Router:
     def check_local_write(self, datacenter: str, via: ServerMeta | None = None) -> None:
         """Raises `DomainError` if a server could pass a write that is meant for a secondary to the primary.
 
-        Consul and our older builds do that with deletions of `exported-services`.
+        Consul does that with deletions of `exported-services`.
         """
-        needed = Capability.PEERING | Capability.RECORDS
+        needed = Capability.RECORDS
         servers = ServerSet(via.datacenter, [via.replica]) if via else self.server_set(datacenter)
         if problem := servers.refusal(needed, "has exported-services only in the primary"):
             raise DomainError(f"nothing was written to {datacenter}, because {problem}")

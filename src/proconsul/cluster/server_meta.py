@@ -48,7 +48,7 @@ class ServerMeta(Struct, frozen=True):
     is_proconsul: bool = False
     is_enterprise: bool = False
     announced: Capability | None = None
-    """None for Consul, and for builds of ours from before capabilities."""
+    """None for Consul."""
     offers_reads: bool = False
     """True for a read replica that clients should use now."""
     is_listed: bool = False

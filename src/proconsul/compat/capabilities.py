@@ -38,7 +38,7 @@ class Capability(Flag):
     SCHEMA_1_16 = 1 << 6
     """Stores the kinds and fields that Consul gained after 1.8, up to 1.16."""
 
-    # All builds of proconsul have these. No release of Consul is trusted with them.
+    # The baseline: all supported releases of ours have these. Consul is trusted only with `PEERING`.
     SCHEMA_1_22 = 1 << 7
     """Stores the kinds and fields from after Consul 1.16 that the first release of proconsul had."""
     TEMPLATED_POLICIES = 1 << 8
@@ -63,8 +63,6 @@ class Capability(Flag):
     """Enforces single intentions and config entries together, before any migration (ADR 14)."""
     BATCHED_RPC = 1 << 18
     """Serves batches of calls and conditional reads (ADR 29)."""
-
-    # Only builds that announce them have these.
     VAULT_AUTH_METHODS = 1 << 19
     """Logs in to Vault by other methods than AppRole."""
     HOST_REWRITE_OPT_OUT = 1 << 20
@@ -75,11 +73,8 @@ class Capability(Flag):
     """Enforces the service names that are granted to machines, and stores `MeshOnly` (ADR 41)."""
     RELAYS = 1 << 23
     """Stores the relays and spokes, and gives gateways their routes (ADR 45)."""
-
-    # Consul has this one too.
     PEERING = 1 << 24
     """Maintains cluster peerings, and protects the chains of exported services (ADR 46)."""
-
     DIGESTS = 1 << 25
     """Serves digests of its state at checkpoints (ADR 55)."""
     RESTARTS = 1 << 27
@@ -96,6 +91,8 @@ class Capability(Flag):
     """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
+
+    # These are newer than 0.2.0. Only builds that announce them have them.
     WHOLE_INTENTIONS = 1 << 37
     """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
     WITHDRAWALS = 1 << 38

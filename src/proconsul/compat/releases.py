@@ -44,14 +44,16 @@ CONSUL_1_16 = Release(
     | Capability.SCHEMA_1_16
     | Capability.PEERING,
 )
-UNANNOUNCED = Release("an older proconsul", Capability(0x7FFFF))
-"""The builds of proconsul from before servers announced capabilities, such as 0e5ec51f. Never change it."""
+BASELINE_VERSION = "0.2.0"
+"""The oldest release that we upgrade from (ADR 76)."""
 BASELINE = Release("an older proconsul", Capability(0x1C7BFFFFFF))
-"""Release 0.2.0, which is the oldest that we upgrade from (ADR 76)."""
+"""That release. Every server of ours has its capabilities, so a check for one of them only finds Consul."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
-GUARDED = ~(UNANNOUNCED.capabilities | Capability.PEERING)
-"""The capabilities that some build of proconsul lacks. Data that need one say so (`domain.log.guard`).
+UNGUARDED = Capability(0x7FFFF)
+"""The capabilities that are older than guards. It is a part of the stored format, so never change it."""
+GUARDED = ~(UNGUARDED | Capability.PEERING)
+"""Data that need one of these capabilities say so (`domain.log.guard`), exactly as with `BASELINE`.
 Peerings have no guard, because all builds store them, and Consul could not read a guarded entry."""
 
 
@@ -90,12 +92,12 @@ def has_peering_service(version: str) -> bool:
 
 
 def proconsul_release(announced: Capability | None) -> Release:
-    """Returns the release of a server of ours. Each one has at least the capabilities of the first."""
-    capabilities = UNANNOUNCED.capabilities | (announced or Capability.NONE)
+    """Returns the release of a server of ours. Each one has at least the capabilities of `BASELINE`."""
+    capabilities = BASELINE.capabilities | (announced or Capability.NONE)
     is_current = capabilities == THIS_BUILD.capabilities
-    return THIS_BUILD if is_current else Release(UNANNOUNCED.label, capabilities)
+    return THIS_BUILD if is_current else Release(BASELINE.label, capabilities)
 
 
 def announced_by(tag: str) -> Capability:
     """Returns the capabilities in a tag of ours. A missing or malformed one means those of `BASELINE`."""
-    return BASELINE.capabilities | (Capability.from_tag(tag) or Capability.NONE)
+    return proconsul_release(Capability.from_tag(tag)).capabilities

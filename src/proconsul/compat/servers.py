@@ -8,7 +8,7 @@ from operator import and_
 from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import UNANNOUNCED, Release
+from proconsul.compat.releases import Release
 from proconsul.util.refusal import Refusal
 
 
@@ -33,7 +33,7 @@ class ServerRelease(NamedTuple):
         """What an operator can do if this server lacks a capability."""
         if self.is_assumed:
             return f"start {self.name}, which gossip does not know, or remove it from Raft"
-        if self.release.has(UNANNOUNCED.capabilities):
+        if self.release.has(Capability.OWN_KINDS):
             return f"upgrade the server {self.name}"
         return f"replace the server {self.name} with proconsul"
 

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Set
 
 from msgspec.structs import replace
 
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES, Choices
 from proconsul.domain.federation.membership_rows import ListedToken
@@ -25,7 +24,6 @@ from proconsul.enrolment.tokens import PAUSE_S
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
-from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -54,17 +52,11 @@ def stored_entry(context: ServerContext, name: str) -> ServiceFailoverConfigEntr
     return entry if isinstance(entry, ServiceFailoverConfigEntry) else None
 
 
-def older_server(context: ServerContext) -> Refusal | None:
-    """Returns the error that names a server without `FAILOVER_LISTS`, or None."""
-    consequence = "cannot keep services of one name separate"
-    return context.replicas.refusal_anywhere(Capability.FAILOVER_LISTS, consequence)
-
-
-def first_choices(context: ServerContext, holders: Set[str]) -> Choices:
+def first_choices(holders: Set[str]) -> Choices:
     """Returns the choices for a name without an entry. If a restore has lost them, nothing is shared."""
     if len(holders) > 1:
         return Choices(frozenset())
-    return Choices(None if older_server(context) else frozenset(holders))
+    return Choices(frozenset(holders))
 
 
 def upsert(context: ServerContext, entry: ConfigEntry) -> ConfigEntryRequest | None:
@@ -98,7 +90,7 @@ def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
     for name in sorted({*stored, *tokens, *branches}):
         holders = {token.datacenter for token in tokens.get(name, ())}
         entry = stored_entry(context, name)
-        choices = Choices.of(entry) if entry or default else first_choices(context, holders)
+        choices = Choices.of(entry) if entry or default else first_choices(holders)
         if choices is None:
             continue
         if granted := branches.get(name):
@@ -113,9 +105,7 @@ def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
         if entry and (is_replaced or not holders):
             yield ConfigEntryRequest(DELETE, context.datacenter, entry)
         elif request := upsert(context, choices.entry(name, holders)):
-            has_lists = choices.shared or choices.separate
-            if not (has_lists and older_server(context)):
-                yield request
+            yield request
 
 
 async def keep_local_namesakes(context: ServerContext) -> None:

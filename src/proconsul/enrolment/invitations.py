@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
@@ -144,15 +143,10 @@ def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> I
 def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
-    if name in context.membership.roles.removed and context.membership.current.is_strict:
+    if name in context.membership.roles.removed:
         return (
             f"{name} was removed. Its old agents stay shut out, but sidecars now accept the certificates of"
             " its old services again, until those expire. Erase the old machines, unless you have done so.",
-        )
-    if name in context.membership.roles.removed:
-        return (
-            f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
-            " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
         )
     record = context.membership.current
     has_servers = any(row.datacenter == name and record.is_active(row) for row in record.servers())
@@ -179,10 +173,6 @@ def _check_usable(
             f"{primary} has no mesh gateway through which {name} could reach it: start one, or add"
             f" one with `proconsul federation invite -role gateway {primary}`"
         )
-    if request.retire_after_ns and (
-        problem := context.replicas.refusal_anywhere(Capability.PRUNING, "cannot retire machines")
-    ):
-        raise DomainError(problem.reason)
     if request.servers and (site.has_started or SERVER not in roles):
         raise DomainError("-servers applies only to the servers of a new datacenter: leave it out")
     exists = (
@@ -281,7 +271,7 @@ async def revoke(context: ServerContext, invitation_id: str) -> bool:
 
 
 async def record_revocations(context: ServerContext) -> None:
-    """Adds the revoked invitations to the membership record, also those that an older build has revoked."""
+    """Adds the revoked invitations to the membership record."""
     record = context.membership.refresh()
     now_s = context.unix_ns() // 10**9
     if rows := [

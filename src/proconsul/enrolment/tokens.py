@@ -54,7 +54,6 @@ log = logging.getLogger("proconsul.enrolment")
 INITIAL_TOKENS_CREATED = Record("initial-tokens", bool)
 PAUSE_S = 0.5
 """Changes of the record within this time are handled together."""
-UPGRADE_POLL_S = 5.0
 
 
 async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
@@ -81,7 +80,6 @@ async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[s
     for kind in token_kinds(machine.roles):
         if kind not in secrets:
             secret = secrets[kind] = str(uuid.uuid4())
-            # A leader of an older build recognises the machine by this accessor.
             accessor = machine.enrolment_id if kind == AGENT and not earlier else str(uuid.uuid4())
             new[secret] = token_row(machine, kind, secret, accessor)
     await create_tokens(context, new)
@@ -217,7 +215,7 @@ async def stored_rows(context: ServerContext) -> dict[str, ListedToken]:
 
 
 async def reconcile(context: ServerContext) -> None:
-    """Deletes revoked tokens, and lists those of older builds. Every leader runs it.
+    """Deletes revoked tokens, and lists those that the record lacks. Every leader runs it.
 
     A secondary does not wait for the primary, because only a deletion expires the caches of its agents.
     It needs no fence during a promotion, since all datacenters reach the same result.
@@ -239,7 +237,7 @@ async def reconcile(context: ServerContext) -> None:
         await context.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(revoked))
         log.info("deleted revoked tokens of machines: count=%d", len(revoked))
     unlisted = [row for row in rows.values() if row.id not in listed and ledger.is_valid(row)]
-    if unlisted and is_primary and records_deletions(context):
+    if unlisted and is_primary:
         await context.membership.commit(*unlisted)
 
 
@@ -292,7 +290,6 @@ async def reconcile_forever(context: ServerContext) -> None:
     """A leader routine. A restore starts it again."""
     while True:
         record = context.membership.refresh()
-        timeout_s = RECHECK_S if records_deletions(context) else UPGRADE_POLL_S
         await reconcile(context)
         await asyncio.sleep(PAUSE_S)
         # A branch also makes new tokens local.
@@ -301,9 +298,4 @@ async def reconcile_forever(context: ServerContext) -> None:
             if context.is_branch
             else context.membership.next_revocation
         )
-        await wait(record, timeout_s)
-
-
-def records_deletions(context: ServerContext) -> bool:
-    """Returns False while a server may lead that would delete a token without revoking it in the record."""
-    return context.raft_servers().has(Capability.MEMBERSHIP)
+        await wait(record, RECHECK_S)

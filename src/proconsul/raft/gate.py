@@ -1,6 +1,6 @@
 """Keeps the requests of other servers from Raft until this one may answer them (ADR 54).
 
-A request names its sender's lineage. Consul and our older builds ignore that field and do not send it.
+A request names its sender's lineage. Consul ignores that field and does not send it.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class StoredMembership:
         changes = self._changes_for(record)
         self._written = record
         if record.tombstones and not self._context.raft_servers().has(Capability.PRUNING):
-            # An older server would ignore the tombstones, so it has to keep the revocations.
+            # A server that may be Consul cannot store tombstones, so the revocations stay.
             prefix = TOMBSTONES.key()
             changes = {
                 key: row for key, row in changes.items() if row and not key.startswith(prefix)

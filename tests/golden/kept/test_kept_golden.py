@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, UNANNOUNCED, Release
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, Release
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
@@ -94,7 +94,7 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
         return str(run_to_completion(unshareable(fsm.store.tables, release)) or "")
 
     assert obstacle(restored(PEERED)) == ""
-    for release in (CONSUL_1_8, CONSUL_1_9, UNANNOUNCED):
+    for release in (CONSUL_1_8, CONSUL_1_9):
         assert obstacle(restored(PEERED), release) == "the peering east"
     fsm = restored(ENDED)
     assert obstacle(fsm, UNANNOUNCED) == "the config entry exported-services/default"

@@ -176,7 +176,7 @@ def test_a_site_that_is_off_is_rarely_dialled_and_delays_nothing(federation: Fed
 
 @pytest.mark.slow
 @starts_from(two_datacenters)
-def test_a_partner_with_the_earlier_protocol_gets_a_connection_for_each_exchange(
+def test_a_partner_that_does_not_stay_gets_a_connection_for_each_exchange(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     s1, t1 = federation.machines.values()
@@ -184,8 +184,8 @@ def test_a_partner_with_the_earlier_protocol_gets_a_connection_for_each_exchange
     greet = exchange._gate.greet
 
     async def greet_as_before(session: object, own: Hello, peer: object) -> Hello:
-        theirs = await greet(session, replace(own, has_tree=False, stays=False), peer)
-        return replace(theirs, has_tree=False, stays=False)
+        theirs = await greet(session, replace(own, stays=False), peer)
+        return replace(theirs, stays=False)
 
     async def disconnect() -> None:
         exchange.renew("dc1")

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
-from unittest import mock
-
 import pytest
 from msgspec.structs import replace
 
@@ -12,8 +9,6 @@ from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
-from proconsul.federation.membership.protocol import ExchangeSession
-from proconsul.federation.membership.summary import Summary
 from proconsul.pki.agent_listings import signer_of
 from tests.sim.federation.layouts import (
     clients_in_both,
@@ -201,32 +196,6 @@ def test_an_autoscaled_machine_that_vanishes_is_retired(federation: Federation) 
     assert prune(s1) == 1
     _assert_shut_out(thief, s1)
     federation.join(federation.machine("dc1", "c2", "client"), invitation)
-
-
-@pytest.mark.slow
-@starts_from(clients_in_both)
-def test_an_older_build_that_was_away_gets_a_pruned_revocation(federation: Federation) -> None:
-    s1 = federation["s1"]
-    t1 = federation["t1"]
-    older = Summary(record_of(t1))
-    _revoke(federation, s1, "c1")
-    assert prune(s1) == 1
-    exchange = t1.agent.core.server.federation_parts.membership_exchange
-    received: list[Membership] = []
-
-    async def call_as_before() -> None:
-        (to,) = exchange._selection.all_remote()
-        async with aclosing(await exchange._dial(to)) as stream:
-            session = ExchangeSession(stream, is_caller=True)
-            hello = exchange._gate.hello(stream.peer, older, stays=False)
-            await session.greet(replace(hello, has_tree=False), lambda _: None)
-            await session.reconcile(older, received.append)
-
-    # A merge would drop the covered rows, which a build without tombstones keeps.
-    with mock.patch.object(TombstoneBatch, "fingerprints", return_value=()):
-        t1.wait(call_as_before(), unit="agent")
-    after = older.record.merged(replace(received[0], tombstones={}))
-    assert {row.node for row in after.members()} == set(federation.machines)
 
 
 @pytest.mark.slow

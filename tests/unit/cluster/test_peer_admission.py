@@ -46,9 +46,9 @@ def test_a_signer_gives_a_listed_key_no_other_name_or_role(forged: dict[str, obj
     assert refusal(replace(PEER, **forged), UNLISTED_KEYS)
 
 
-def test_during_an_upgrade_an_unlisted_key_counts_but_a_revoked_one_does_not() -> None:
+def test_an_unlisted_key_is_refused_even_if_the_record_lacks_the_mark() -> None:
     revoked = Revocation(Revoked.KEY, "key")
-    assert not refusal(replace(PEER, key_id="other"), revoked)
+    assert "is not listed" in str(refusal(replace(PEER, key_id="other")))
     for uri in (URI, URI.replace("Web", "db")):
         assert "is revoked" in str(refusal(replace(PEER, uris=(uri,)), revoked))
 

@@ -17,7 +17,7 @@ from msgspec import Struct, UnsetType
 
 import proconsul
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import UNANNOUNCED
+from proconsul.compat.releases import UNGUARDED
 from proconsul.domain.catalog.definitions import ServiceBody
 from proconsul.domain.fields import Field, declared_fields
 from proconsul.domain.log.commands import COMMAND_NEEDS, COMMAND_TYPES
@@ -27,7 +27,7 @@ from proconsul.domain.system_metadata import Record
 from proconsul.state import restore
 
 DIRECTORY = Path(__file__).with_name("schema")
-_ANNOUNCED = ~UNANNOUNCED.capabilities
+_ANNOUNCED = ~UNGUARDED
 
 
 def _records() -> Iterator[Record[Any]]:
@@ -80,7 +80,7 @@ def _shape(type_: Any) -> str:
 
 
 def current() -> dict[str, set[str]]:
-    """Returns the lines of each file. Capabilities that all our builds have share `UNANNOUNCED`."""
+    """Returns the lines of each file. Capabilities that are older than guards share `UNANNOUNCED`."""
     lines = [(f"capability {member.value:#x}", member) for member in Capability]
     lines += [(name, needs) for name, _, needs in _roots()]
     lines += [

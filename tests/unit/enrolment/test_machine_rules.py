@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.enrolment.agent_ca import AgentName, AgentRecord, KnownSigner
+from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest, service_kind
 from proconsul.domain.enrolment.machines import AGENT, GATEWAY, REPLICATION
 from proconsul.domain.enrolment.token_claims import TOKENS_MAX, HeldToken
@@ -24,7 +24,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment import grants, provisioning, roles
-from proconsul.enrolment.agent_ca import listing, readmission, upgrade
+from proconsul.enrolment.agent_ca import listing, readmission
 from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_proofs import AgentCertificate
 from tests.support.trust_values import (
@@ -87,31 +87,6 @@ def test_only_an_active_server_of_a_started_datacenter_is_readmitted(
         readmission.check_readmission(known, POLICY, readmission.listed_server(known, CERTIFICATE))
     with pytest.raises(DomainError, match="no listed server"):
         readmission.listed_server(known, replace(CERTIFICATE, name=AgentName("dc3", "s3", False)))
-
-
-@pytest.mark.parametrize(
-    ("known", "signer", "pinned_s", "is_proved"),
-    [
-        ([], PRIMARY, 0, True),
-        ([], SECONDARY, 99, True),
-        ([], SECONDARY, 100, False),
-        ([], None, 0, False),
-        ([Revocation(Revoked.SIGNER, PRIMARY.key_id)], PRIMARY, 0, False),
-        ([REMOVED], PRIMARY, 0, False),
-        ([SERVER, replace(revocation(SERVER), at_s=100)], PRIMARY, 0, False),
-        ([WEB, replace(revocation(WEB), at_s=100)], PRIMARY, 0, True),
-        ([UPGRADED], PRIMARY, 0, True),
-        ([UPGRADED], SECONDARY, 0, False),
-        ([UPGRADED, READMITTED], PRIMARY, 0, False),
-        ([replace(UPGRADED, at_s=99)], PRIMARY, 0, False),
-    ],
-)
-def test_an_unlisted_key_counts_only_with_a_certificate_from_before_the_upgrade(
-    known: list[Row], signer: KnownSigner | None, pinned_s: int, is_proved: bool
-) -> None:
-    pin = AgentRecord(CERTIFICATE.name, (), pinned_s) if pinned_s else None
-    copy = Membership.of(TRUST, *known)
-    assert upgrade.proves_earlier_enrolment(copy, POLICY, CERTIFICATE, signer, pin=pin) is is_proved
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,6 @@ from proconsul.app.socket_directory import prepare_socket
 from proconsul.cli.tokens import with_guarded_token
 from proconsul.client import AgentAbsentError, ApiError, Client, ConnectionSettings
 from proconsul.host import sockets, texts
-from proconsul.host.setup import upgrade
 from proconsul.runtime import portable
 from proconsul.util import socket_paths
 from proconsul.util.errors import ConfigError
@@ -48,16 +47,6 @@ def test_only_a_machine_of_setup_guards_the_usual_port(
     assert not with_guarded_token(usual._replace(address="10.0.0.1:8500")).listening_user
     tmp_path.rmdir()
     assert not with_guarded_token(usual).listening_user
-
-
-def test_an_upgrade_gives_the_gateway_the_drop_in_of_a_new_machine() -> None:
-    command = "/usr/bin/proconsul connect envoy -wan-address 192.0.2.9:443"
-    earlier = (
-        f"[Service]\nExecStart=\nExecStart={command} -http-addr 'http://[::1]:8500'"
-        " -grpc-addr http://127.0.0.1:8502 -admin-bind 127.0.0.1:19443\n"
-    )
-    current = texts.gateway_drop_in(command.split())
-    assert upgrade._with_sockets(earlier) == upgrade._with_sockets(current) == current
 
 
 def test_an_envoy_that_was_not_checked_does_not_count_as_protected(

@@ -11,6 +11,7 @@ import pytest
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router
 from proconsul.cluster.server_meta import parse_server
+from proconsul.compat import releases
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.log.guard import encode_guard
@@ -25,8 +26,15 @@ LINK = {"Name": "db", "DisableAutoHostRewrite": True}
 WRITE = ConfigEntryRequest(
     "upsert", "dc1", from_map({"Kind": "terminating-gateway", "Name": "edge", "Services": [LINK]})
 )
-OLDER = {"proconsul": "0.1.0"}
+OLDER = {"proconsul": "0.2.0"}
 CURRENT = OLDER | {"caps": THIS_BUILD.capabilities.to_tag()}
+
+
+@pytest.fixture(autouse=True)
+def _newer_field(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets the field of `WRITE` stand for one that is newer than the oldest release."""
+    older = releases.BASELINE.capabilities & ~Capability.HOST_REWRITE_OPT_OUT
+    monkeypatch.setattr(releases, "BASELINE", releases.BASELINE._replace(capabilities=older))
 
 
 def server(name: str, tags: dict[str, str], datacenter: str = "dc1") -> Any:

@@ -13,7 +13,6 @@ from proconsul.cli.command import (
     FORMAT_FLAG,
     command,
     connect,
-    err,
     out,
     wants_json,
 )
@@ -89,8 +88,6 @@ def list_all(parsed: Parsed) -> None:
         out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
         for branch, services in listed.branch_services.items():
             _show_names(branch, services, is_branch=True)
-    if not listed.complete:
-        err("==> Machines may be missing until the servers of all datacenters are upgraded.")
 
 
 def _cells(row: MachineSummary) -> list[str]:

@@ -70,11 +70,6 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "Write config/ and data/ into this directory, for the current user. Implies -no-start.",
     ),
     bool_flag(
-        "upgrade",
-        "Only correct the users, permissions and sockets that an earlier version has set up. This may"
-        " restart the agent and the gateway.",
-    ),
-    bool_flag(
         "dry-run",
         "Print the steps that the command would take, and change nothing. It contacts no other agent, and"
         " does not use the invitation.",
@@ -136,16 +131,13 @@ def run(parsed: Parsed) -> None:
     """
     from proconsul.cli.setup import own_ca, this_machine
     from proconsul.host.changes.executor import Executor
-    from proconsul.host.setup.upgrade import upgrade
 
     _check_flags(parsed)
     if not _FOR_OTHER_MACHINES & parsed.given.keys():
         portable.require_linux("Setting a machine up")
     executor = Executor(report=out, warn=err, is_dry_run=parsed["dry-run"])
     try:
-        if parsed["upgrade"]:
-            upgrade(executor)
-        elif _FOR_OTHER_MACHINES & parsed.given.keys():
+        if _FOR_OTHER_MACHINES & parsed.given.keys():
             own_ca.run(parsed, executor)
         else:
             this_machine.run(parsed, executor)
@@ -165,8 +157,6 @@ def _check_flags(parsed: Parsed) -> None:
         raise CommandError("Unexpected arguments: give the invitation as one word after -join")
     if parsed.args:
         raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
-    if parsed["upgrade"] and len(given) > 1:
-        raise CommandError("-upgrade takes no other options than -dry-run: leave them out")
     # An unset shell variable must not turn a join into a new federation.
     if empty := [name for name, value in given.items() if value == ""]:
         raise CommandError(f"-{empty[0]} is empty: give it a value")

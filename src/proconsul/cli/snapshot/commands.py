@@ -144,7 +144,7 @@ def restore(parsed: Parsed) -> None:
     with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
         response = client.send(calls.snapshot.restore(file, force=parsed["force"]))
     out("Restored snapshot")
-    if not response.body:  # Consul and older releases make no report
+    if not response.body:  # Consul makes no report
         return
     report = response.result()
     if not report.tokens_compared:

@@ -176,7 +176,7 @@ def _diagnose(asked: str, error: Exception, home: str, datacenter: str) -> Findi
     if isinstance(error, errors.CannotReportError):
         return requests.CANNOT_PROBE.found(f"{asked} cannot report: {error}")
     if isinstance(error, errors.UnknownMethodError):
-        reason = f"The request for {asked} reached a server of Consul or of an older proconsul."
+        reason = f"The request for {asked} reached a server of Consul."
         remedy = investigate("ask a server of proconsul directly, or upgrade the servers")
         return requests.CANNOT_PROBE.found(reason, remedy=remedy)
     reason = f"{asked} does not answer: {error}"

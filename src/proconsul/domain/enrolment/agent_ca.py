@@ -221,7 +221,7 @@ AGENT_CA = Record("agent-ca", AgentCaState)
 
 
 class AgentRecord(Struct, frozen=True):
-    """How far an agent has followed a rotation. Older builds also recognise the agent by this record."""
+    """How far an agent has followed a rotation."""
 
     name: AgentName
     key_ids: tuple[str, ...]

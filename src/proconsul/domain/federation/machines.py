@@ -69,7 +69,7 @@ class MachineList(GoStruct, frozen=True):
     managed: bool = False
     """False without the managed CA. Nothing is listed then."""
     complete: bool = False
-    """False while machines of an older build may be missing."""
+    """Equal to `managed`. The command of 0.2.0 warns without it."""
     branch_services: dict[str, list[str]] = field(default_factory=dict)
     """The names that were granted to each branch as a whole."""
     branches: tuple[str, ...] = ()

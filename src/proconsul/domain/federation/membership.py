@@ -27,7 +27,6 @@ from proconsul.domain.federation.membership_rows import (
     PRUNED,
     REPLACED,
     SCOPE_END,
-    UNLISTED_KEYS,
     Datacenter,
     Endorsement,
     Generation,
@@ -209,11 +208,6 @@ class Membership(Struct, frozen=True):
             elif ours != theirs:
                 parts[name] = ours
         return Membership(**parts)
-
-    @property
-    def is_strict(self) -> bool:
-        """True if only listed keys count. It is False until an upgrade has listed all machines."""
-        return UNLISTED_KEYS.id in self.revocations
 
     def valid_signers(self) -> list[KnownSigner]:
         """Returns the signers that are neither retired nor revoked, and whose datacenter is a member."""

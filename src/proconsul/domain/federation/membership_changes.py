@@ -62,7 +62,7 @@ def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
     row may be one that was revoked before.
     """
     new = after.since(before)
-    if new.machines and not after.is_strict:  # It may replace a machine that is not listed.
+    if new.machines and not before.machines:  # The first copy excludes all other keys.
         return True
     ledger = TokenLedger(after, datacenter)
     return (

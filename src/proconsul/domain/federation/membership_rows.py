@@ -27,7 +27,7 @@ class Datacenter(Struct, frozen=True, order=True):
     gateways: bytes = b""
     """An encoded `FederationState`, or empty."""
     lists_machines: bool = False
-    """False while it may have unlisted machines from before the record existed."""
+    """Only 0.2.0 reads it. Rows keep it, so that their hashes are equal in both releases."""
 
     @property
     def id(self) -> str:
@@ -49,7 +49,7 @@ class ListedMachine(Struct, frozen=True, order=True):
     key_id: str
     """The SHA-256 of the public key, in hex."""
     enrolment_id: str
-    """Revocations and tokens refer to this. Agents of older builds change their key, and keep this ID."""
+    """Revocations and tokens refer to this. A machine from before 0.2.0 may have several keys."""
     roles: tuple[str, ...]
     incarnation: int = 0
     """The incarnation of its datacenter at the time of the enrolment."""
@@ -177,7 +177,7 @@ NOTES = (SPARED, GATEWAY_LEAF)
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")
-"""Ends admission by certificate alone. `at_s` is the end of the upgrade, or 0 if there never was one."""
+"""Every record has this mark. Without it, 0.2.0 would admit keys that are not listed (ADR 76)."""
 
 
 class Endorsement(Struct, frozen=True):

@@ -45,7 +45,7 @@ def prunable(record: Membership, policy: TrustPolicy) -> list[ListedMachine]:
     """Returns the machines that can never be active again, and that this datacenter has to prune."""
     here = policy.datacenter
     roles = record.roles
-    if not record.is_strict or here in roles.removed:
+    if here in roles.removed:
         return []
     # One key may have two names, and one enrolment several keys. Another branch may have copied either.
     living = {
@@ -210,20 +210,6 @@ def exposed_signers(before: Membership, after: Membership, here: str, now_s: int
         return Membership()
     held = (signer for signer in before.valid_signers() if signer.datacenter == here)
     return Membership.of(*(Revocation(Revoked.SIGNER, row.key_id, now_s, PRUNED) for row in held))
-
-
-def missed_revocations(record: Membership, offered: Membership) -> Membership:
-    """Returns plain revocations for the pruned machines that an older build offers without any.
-
-    Such a build ignores tombstones. These cover each returned row, so it does not reenter `record`.
-    """
-    rows = (
-        Revocation(Revoked.MACHINE, scope + machine.enrolment_id, 0, "revoked")
-        for machine in offered.machines.values()
-        for scope in ("", record.scope_of(machine))
-    )
-    covered = filter(record.pruned.covers_revocation, rows)
-    return Membership.of(*(row for row in covered if row.id not in offered.revocations))
 
 
 def _scope(record: Membership, machine: ListedMachine, here: str) -> str:

@@ -1,8 +1,7 @@
 """Marks the log entries and snapshots that an older build of proconsul would misread (ADR 35).
 
 A decoder skips unknown fields, so such a build would continue with other data than its peers. A guard names
-the capabilities that the data need, and stops a build that lacks one. Builds from before capabilities stop
-too, because they do not know the guard's message type.
+the capabilities that the data need, and stops a build that lacks one.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class StandingReport(GoStruct, frozen=True):
     name: str = ""
     address: str = ""
     lineage: Lineage | None = None
-    """None for Consul and our older builds. They also do not say which of their `servers` vote."""
+    """None for Consul. It also does not say which of its `servers` vote."""
     disk: str = INTACT
     term: int = 0
     last_term: int = 0

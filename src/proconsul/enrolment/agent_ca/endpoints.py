@@ -27,7 +27,7 @@ def agent_ca(
     if not context.config.agent_ca.enabled or tls is None or data_dir is None:
         return _disabled(context)
     # These load the X.509 library.
-    from proconsul.enrolment.agent_ca import readmission, upgrade
+    from proconsul.enrolment.agent_ca import readmission
     from proconsul.enrolment.agent_ca.following import TrustFollower
     from proconsul.enrolment.agent_ca.renewal import AgentRegistry
     from proconsul.enrolment.agent_ca.rotation import Rotation
@@ -57,7 +57,7 @@ def agent_ca(
         signers.prepare,
         leader_routines={
             "agent-ca-trust": follower.run,
-            "agent-ca-upgrade": partial(upgrade.finish, context),
+            "agent-ca-mark": signers.mark_state,
         },
         primary_routines={"agent-ca-rotation": rotation.run},
         loops={

@@ -8,7 +8,7 @@ from msgspec import UNSET
 
 from proconsul.cluster.client_view import client_view
 from proconsul.cluster.peer_admission import PeerAdmission
-from proconsul.domain.enrolment.agent_ca import KnownSigner, SignedRequest
+from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.machines import token_kinds
 from proconsul.domain.errors import DomainError, ReplacedError
 from proconsul.domain.federation import cluster_tokens
@@ -17,7 +17,6 @@ from proconsul.domain.federation.membership import MACHINES, Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
-from proconsul.enrolment.agent_ca import upgrade
 from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
 from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
@@ -71,15 +70,11 @@ def first_copy(record: Membership, machine: ListedMachine) -> dict[str, str]:
 
 async def authenticate(context: ServerContext, request: SignedRequest) -> ListedMachine:
     """Returns the listed machine whose key has signed a request, on the leader. Raises `ProconsulError`."""
-    held, signer = await compute(
-        verify_request, request, context.membership.refresh().trust.pruned()
-    )
-    return await recognise(context, held, signer, request.listing)
+    held, _ = await compute(verify_request, request, context.membership.refresh().trust.pruned())
+    return await recognise(context, held, request.listing)
 
 
-async def recognise(
-    context: ServerContext, held: AgentCertificate, signer: KnownSigner | None, listing: str
-) -> ListedMachine:
+async def recognise(context: ServerContext, held: AgentCertificate, listing: str) -> ListedMachine:
     """Returns the row of a key whose possession is proved. Raises `DomainError` unless it is active.
 
     If the record lacks the row or has earlier roles, the leader commits the one in `listing`, provided a
@@ -100,12 +95,6 @@ async def recognise(
             record, membership.policy, name.datacenter, rows, now_ns=context.unix_ns()
         )
         machine = rows.machine(*key)
-        if (
-            not listing
-            and name.datacenter == context.datacenter
-            and upgrade.is_earlier(context, held, signer)
-        ):
-            machine = await upgrade.earlier_listing(context, held)
         if machine is not None and not record.pruned.covers_machine(machine):
             await membership.commit(
                 Roles(confined=rows.roles.confined),

@@ -53,7 +53,7 @@ def listed_server(record: Membership, held: AgentCertificate) -> ListedMachine:
     """Returns the server that a certificate claims to be, even a revoked one. Raises `DomainError`."""
     name = held.name
     machine = record.machine(name.datacenter, name.node, held.key_id)
-    if not (machine and machine.is_server and name.is_server and record.is_strict):
+    if not (machine and machine.is_server and name.is_server):
         raise DomainError(_REFUSAL)
     return machine
 

@@ -21,7 +21,7 @@ from proconsul.domain.enrolment.agent_ca import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment.agent_ca import listing, upgrade
+from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue, state_index
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
@@ -49,7 +49,7 @@ class AgentRegistry:
         held, signer = await compute(verify_request, request, trust)
         if held.name.datacenter != context.datacenter:
             raise DomainError(f"{context.datacenter} renews no certificates of other datacenters")
-        machine = await listing.recognise(context, held, signer, request.listing)
+        machine = await listing.recognise(context, held, request.listing)
         # A client could put a server's address into a certificate that no signer has issued.
         name = held.name if signer or machine.is_server else replace(held.name, addresses=())
         # A readmitted server is ahead of its datacenter, and must not return to the retired root.
@@ -65,9 +65,13 @@ class AgentRegistry:
         ):
             chain = issue(context, name, request.csr, state).certificate
             latest = claims_of(chain)
-            await upgrade.list_next_key(context, machine, latest.key_id)
-        keys = tuple(dict.fromkeys((held.key_id, latest.key_id)))
-        record = AgentRecord(name, keys, latest.issued_s, trust.step if has_confirmed else "")
+            if latest.key_id != held.key_id:
+                raise DomainError(
+                    f"a renewal cannot change the key of {machine.node}: upgrade its agent"
+                )
+        record = AgentRecord(
+            name, (held.key_id,), latest.issued_s, trust.step if has_confirmed else ""
+        )
         await context.update_record(AGENTS, lambda _: record, machine.node)
         return TrustResponse(index=index, trust=trust, certificate=chain)
 

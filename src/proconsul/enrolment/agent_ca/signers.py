@@ -21,7 +21,8 @@ from proconsul.domain.enrolment.agent_ca import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import SIGNERS_MAX, accepts_signer
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.enrolment.agent_ca import listing, upgrade
+from proconsul.domain.system_metadata import ONLY_LISTED_KEYS
+from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import (
     NoSignerError,
     ca_state,
@@ -38,10 +39,12 @@ from proconsul.rpc.table import Call
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent_ca")
 
 WAIT_S = 300.0
+RETRY_S = 1.0
 
 
 def certify(context: ServerContext, root_id: str, datacenter: str, csr: str) -> str:
@@ -66,7 +69,7 @@ class Signers:
         self._recording = asyncio.Lock()
 
     async def prepare(self) -> None:
-        """Imports the signer that `setup` has left, and the state of an older build."""
+        """Imports the signer that `setup` has left."""
         context = self._context
         if root := await asyncio.to_thread(tls_files.read_first_ca, self._data_dir):
             trust = context.membership.refresh().trust.pruned()
@@ -74,7 +77,17 @@ class Signers:
                 trust if trust.roots else trust.with_root(context.datacenter, root), (root,)
             )
             await context.update_record(AGENT_CA, lambda old: old if old and old.signers else first)
-        await upgrade.import_state(context)
+
+    async def mark_state(self) -> None:
+        """A leader routine that writes the row which keeps out servers that would ignore revocations."""
+        context = self._context
+        while not context.store.metadata.row(ONLY_LISTED_KEYS).value:
+            try:
+                await context.set_metadata(ONLY_LISTED_KEYS, "true")
+            except (ProconsulError, TimeoutError) as error:
+                log.debug("failed to mark the state, will retry: %s", error)
+                await asyncio.sleep(RETRY_S)
+        await asyncio.Future()
 
     async def watch(self) -> None:
         """Wakes the blocking queries. The table's own watch would wake all agents for each one's record."""
@@ -115,19 +128,16 @@ class Signers:
         """Signs a key for the datacenter of the listed server that asks."""
         context = self._context
         record = self._context.membership.refresh()
-        held, issuer = await compute(verify_request, request, record.trust.pruned())
+        held, _ = await compute(verify_request, request, record.trust.pruned())
         datacenter = held.name.datacenter
         if context.is_branch or call.branch not in ("", datacenter):
             raise DomainError("a branch neither certifies nor requests the signers of others")
-        is_upgrading = not upgrade.has_listed(record, datacenter)
-        is_listed = record.machine(datacenter, held.name.node, held.key_id)
-        if is_listed or not (is_upgrading and upgrade.is_earlier(context, held, issuer)):
-            await listing.recognise(context, held, issuer, request.listing)
+        await listing.recognise(context, held, request.listing)
         if not held.name.is_server:
             raise DomainError("an intermediate needs a server's certificate")
         chain = certify(context, request.root_id, datacenter, request.csr)
         new = KnownSigner(datacenter, agent_ca.key_id_of(load_certificate(chain)), request.root_id)
-        if context.config.identity.is_primary:  # a removal must find it, and older builds expect it
+        if context.config.identity.is_primary:  # a removal must find it
             async with self._recording:
                 self._check_quota(new)
                 await commit_trust(context, Trust(signers=(new,)))

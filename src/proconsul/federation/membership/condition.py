@@ -138,7 +138,7 @@ class ConditionObserver:
         own = identity.datacenter, identity.node_name.lower()
         rows = lookup(record.machines, by_name, own)
         was_listed = rows or record.is_pruned_name(*own)
-        return bool(record.is_strict and was_listed) and all(
+        return bool(was_listed) and all(
             record.revocation(Revoked.MACHINE, machine.enrolment_id)
             or record.revocation(Revoked.KEY, machine.key_id)
             for machine in rows
@@ -162,7 +162,7 @@ class ConditionObserver:
         )
         if has_caught_up and record.machines and not has_others:
             self._confirm_until = 0  # A datacenter that it enrols from now on knows no successor.
-        return record.is_strict and has_others
+        return has_others
 
     async def _follow_recovery(self) -> None:
         now = asyncio.get_running_loop().time()

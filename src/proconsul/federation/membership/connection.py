@@ -128,7 +128,7 @@ class ExchangeConnection:
     async def _reconcile(self) -> None:
         self._session.admit(0 if self._is_caller else TRANSFER_BYTES)
         async with asyncio.timeout(TRANSFER_S):
-            await self._session.reconcile(self.synced, self._learn, by_tree=self.theirs.has_tree)
+            await self._session.reconcile(self.synced, self._learn)
 
     def _learn(self, rows: Membership) -> None:
         self._gate.learn(self.stream.peer, self.theirs, rows)

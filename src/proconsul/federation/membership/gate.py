@@ -65,7 +65,6 @@ class ExchangeGate:
             digest=summary.digest,
             endorsements=record.latest_endorsements(),
             gossip_keys=self._gossip_keys(self.viewer(peer)),
-            has_tree=True,
             stays=stays,
         )
 

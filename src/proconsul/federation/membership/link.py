@@ -19,7 +19,7 @@ RETRY_S_MAX = 8.0
 
 
 class PartnerLink:
-    """Keeps a connection to a partner. With an older build, it opens one for each exchange."""
+    """Keeps a connection to a partner. If that has no leader, it opens one for each exchange."""
 
     def __init__(
         self,

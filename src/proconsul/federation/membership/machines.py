@@ -71,7 +71,7 @@ class _Machines:
         return m.MachineList(
             machines=rows,
             managed=self._context.config.agent_ca.enabled,
-            complete=record.is_strict,
+            complete=self._context.config.agent_ca.enabled,
             branch_services=record.roles.granted_names,
             branches=tuple(sorted(record.roles.branches)),
         )
@@ -143,8 +143,7 @@ class _Machines:
             return str(UnmanagedError(self._context.datacenter))
         name = f"{request.target}/{request.node}"[:128]
         key = " with this key" * bool(request.key)
-        upgrade = "" if self._membership.current.is_strict else ", and upgrade all servers"
-        return f"no machine {name!r} is listed{key}: see `proconsul machines list`{upgrade}"
+        return f"no machine {name!r} is listed{key}: see `proconsul machines list`"
 
     async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> Refusal | None:
         """Frees a server's vote. Unless forced, it returns instead why the datacenter needs the machine."""

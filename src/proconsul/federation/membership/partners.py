@@ -174,7 +174,7 @@ class PartnerSelection:
         if not config.federates_through_gateways:
             return next(iter(capable), None)
         # The primary admits no other protocol until it has our row.
-        is_needed = record.is_strict and name == config.identity.primary_datacenter
+        is_needed = config.agent_ca.enabled and name == config.identity.primary_datacenter
         is_recorded = is_needed or name in record.datacenters
         if not (capable or (is_recorded and (config.agent_ca.enabled or not known))):
             return None

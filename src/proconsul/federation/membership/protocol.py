@@ -2,8 +2,8 @@
 
 It is push-pull anti-entropy (Demers et al., 1987). The first exchange begins with a `Hello` from each side,
 and later ones with an `Update`. If the copies still differ, the sides swap the digests of their buckets, the
-hashes of the rows in those that differ, and the missing rows. Older builds skip the buckets, and close the
-stream after one exchange. The caller speaks first. Each message is JSON after a 4-byte big-endian length.
+hashes of the rows in those that differ, and the missing rows. The caller speaks first.
+Each message is JSON after a 4-byte big-endian length.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from proconsul.domain.base import prepared
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
-from proconsul.domain.federation.pruning import missed_revocations
 from proconsul.federation.membership.summary import BUCKETS, Summary
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
@@ -47,8 +46,8 @@ class Hello(msgspec.Struct, frozen=True):
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
     revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
-    has_tree: bool = False
-    """True if the sender compares buckets before rows."""
+    has_tree: bool = True
+    """Tells 0.2.0 to compare buckets before rows."""
     stays: bool = False
     """True if the sender offers further exchanges on this stream."""
 
@@ -95,33 +94,15 @@ class ExchangeSession:
                 own = msgspec.structs.replace(own, **{optional: ()})
         return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
 
-    async def reconcile(
-        self, own: Summary, learn: Callable[[Membership], None], *, by_tree: bool = False
-    ) -> None:
-        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them.
-
-        An older build that calls also gets the revocations for which `own` has only tombstones.
-        """
-        if by_tree:
-            buckets = await self._swap(
-                own.bucket_digests, list[str], lambda _: None, UPDATE_BYTES_MAX
-            )
-            if len(buckets) != BUCKETS:
-                raise WireError(f"a tree in the membership exchange has {len(buckets)} buckets")
-            offered = own.differing_rows(buckets)
-        else:
-            offered = own.rows
+    async def reconcile(self, own: Summary, learn: Callable[[Membership], None]) -> None:
+        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them."""
+        buckets = await self._swap(own.bucket_digests, list[str], lambda _: None, UPDATE_BYTES_MAX)
+        if len(buckets) != BUCKETS:
+            raise WireError(f"a tree in the membership exchange has {len(buckets)} buckets")
+        offered = own.differing_rows(buckets)
         theirs = await self._swap(frozenset(offered), frozenset[str], lambda _: None)
         missing = dict(row for digest, row in offered.items() if digest not in theirs)
-
-        def handle(encoded: dict[str, str]) -> None:
-            rows = Membership.decode(encoded)
-            learn(rows)
-            if not (by_tree or self._is_caller):
-                for key, row in missed_revocations(own.record, rows).encode().items():
-                    missing.setdefault(key, row)
-
-        await self._swap(missing, dict[str, str], handle)
+        await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
 
     async def _swap(
         self, own: T, kind: type[T], handle: Callable[[T], None], bytes_max: int = MESSAGE_BYTES_MAX

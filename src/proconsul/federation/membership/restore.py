@@ -8,8 +8,9 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.cluster.unfinished_migration import check_snapshot
 from proconsul.domain.catalog.types import SERF_CHECK_ID
-from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AGENTS, AgentCaState
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
@@ -71,6 +72,7 @@ def merging_commands(
     """Yields the commands that merge the record and the CA of the federation `fingerprint` into a state."""
     stored = restored.metadata.with_prefix(KEY_PREFIXES)
     their_record = Membership.decode(stored)
+    check_snapshot(their_record, restored.metadata.all(AGENTS).value)
     their_ca = restored.metadata.get(AGENT_CA).value
     roots = {*record.trust.roots, *(ca.trust.roots if ca else ())}
     is_ours = (

@@ -48,7 +48,7 @@ class Summary:
 
     @cached_property
     def digest(self) -> str:
-        """The hash of all rows that a `Hello` has, because older builds know no tree."""
+        """The hash of all rows, for a `Hello`."""
         return _digest(self.rows)
 
     def differing_rows(self, bucket_digests: Sequence[str]) -> HashedRows:

@@ -99,7 +99,7 @@ def _revoked_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
     members = record.members(context.datacenter)
     nodes = {machine.enrolment_id: machine.node for machine in members}
     for node in set(nodes.values()) - {machine.node for machine in members if machine.is_server}:
-        if record.is_strict and instance(node, CONSUL_SERVICE):
+        if instance(node, CONSUL_SERVICE):
             yield node, CONSUL_SERVICE
     for grant in record.grants.values():
         if grant.is_withdrawn and (node := nodes.get(grant.enrolment_id, "")):

@@ -47,9 +47,7 @@ def authorized_roles(
     if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
         # A promotion also deposes a primary that it did not know of, because files were edited.
         roles = roles.merged(Roles(primaries=(policy.primary_datacenter,)))
-    # During an upgrade, a secondary has no signed row by which to remind a restored primary of its admission.
-    is_upgrading = policy.has_managed_ca and not record.is_strict
-    if is_upgrading or sender in (policy.primary_datacenter, *roles.removed):
+    if sender in (policy.primary_datacenter, *roles.removed):
         return roles
     # A secondary could otherwise undo its removal through a datacenter that has not heard of it yet.
     others = {name: count for name, count in roles.removals.items() if name != sender}

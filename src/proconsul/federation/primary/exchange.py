@@ -1,6 +1,6 @@
 """Spreads the roles of the datacenters by RPC, and stores the membership record in Raft.
 
-Clients, older builds and federations without mutual TLS cannot use `federation.membership`. They pull the
+Clients and federations without mutual TLS cannot use `federation.membership`. They pull the
 roles when a tag hints at news. No request carries them, so no client can announce an epoch.
 """
 

@@ -126,9 +126,7 @@ def _check_servers(context: ServerContext, gossip: ServerGossip, new: Topology) 
     if old := sorted(
         name for name, row in gossip.servers().items() if not row.meta.has(Capability.RELAYS)
     ):
-        return Refusal(
-            f"these servers run Consul or a build without relays: first upgrade {', '.join(old[:10])}"
-        )
+        return Refusal(f"these servers run Consul: first upgrade {', '.join(old[:10])}")
     return None
 
 

@@ -160,7 +160,7 @@ class DatacenterStatus:
             self._routes_row(home, relays),
             inspect_all(server, self._prober, self._name, reached, gateway),
         )
-        are_current = bool(members) and all(member.serves_inspections for member in members)
+        are_current = bool(members) and all(member.serves_reports for member in members)
         return with_findings(row, server.beliefs(), results, expects_leader=are_current)
 
     async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:

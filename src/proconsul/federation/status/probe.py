@@ -331,6 +331,6 @@ async def _clock_ahead_s(
     try:
         async with asyncio.timeout_at(until):
             clock = decode(await client.call(methods.STATUS_CLOCK.name, request), ServerClock)
-    except (ProconsulError, TimeoutError):  # older servers lack the method
+    except (ProconsulError, TimeoutError):  # Consul lacks the method
         return 0.0
     return clock.unix_s - (sent_at + time.time()) / 2

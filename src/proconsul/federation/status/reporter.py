@@ -230,7 +230,6 @@ class StatusReporter:
                 meta.address,
                 str(status),
                 reports,
-                meta.has(Capability.MEMBERSHIP),
             )
 
     async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:

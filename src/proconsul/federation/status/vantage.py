@@ -28,7 +28,6 @@ class WanServer(Struct, frozen=True):
     address: tuple[str, int]
     status: str
     serves_reports: bool = False
-    serves_inspections: bool = False
 
     @property
     def shown_address(self) -> str:

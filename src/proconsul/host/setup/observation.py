@@ -56,10 +56,8 @@ class SystemState:
     """The IDs of the added instances whose sidecar has a unit."""
     agent_is_active: bool = False
     resolved_is_active: bool = False
-    has_gateway_token: bool = False
     gateway_shares_group: bool = False
     """True if the gateway's user has the agent's group, as in version 0.1.0."""
-    gateway_runs_as_agent: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,9 +129,7 @@ def observe_system() -> SystemState:
         services=services,
         agent_is_active=units.state(AGENT_UNIT) == "active",
         resolved_is_active=units.state("systemd-resolved") == "active",
-        has_gateway_token=(config / texts.GATEWAY_TOKEN_FILE).exists(),
         gateway_shares_group=group is not None and group == _primary_group(texts.USER),
-        gateway_runs_as_agent=group is not None and units.show(GATEWAY_UNIT, "User") == texts.USER,
     )
 
 

@@ -53,7 +53,6 @@ from proconsul.host.setup.file_actions import (
 )
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
 from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
-from proconsul.host.setup.upgrade import plan_separate_users
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -66,7 +65,8 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostActi
     Raises `CommandError` if it would lose data or edits, and `ConfigError` for an invalid `agent.hcl`.
     """
     preconditions.check_edge_conflicts(installed, desired)
-    plan = list(plan_separate_users(installed.system)) if installed.system else []
+    preconditions.check_separate_users(installed, desired)
+    plan: list[HostAction] = []
     earlier = installed.agent_file
     config = installed.preview
     pending_key = desired.config / texts.PENDING_KEY_FILE

@@ -8,6 +8,7 @@ from itertools import product
 
 from typing_extensions import override
 
+from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.domain.enrolment.machines import (
     EDGE,
     EDGE_SERVICE,
@@ -128,6 +129,15 @@ def plan_checks(
     if adds_edge:
         plan.append(CheckWebPorts(desired.edge_hosts))
     return plan
+
+
+def check_separate_users(installed: MachineState, desired: MachineSpec) -> None:
+    """Raises `CommandError` if the gateway's user is still in the agent's group."""
+    if installed.system and installed.system.gateway_shares_group:
+        raise CommandError(
+            f"The gateway's user on this machine of {desired.datacenter} can read the agent's secrets:"
+            f" install proconsul {BASELINE_VERSION}, and run its `setup -upgrade` first"
+        )
 
 
 def check_edge_conflicts(installed: MachineState, desired: MachineSpec) -> None:

@@ -10,14 +10,14 @@ from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO
 
+from proconsul.cluster.unfinished_migration import check_snapshot
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
 from proconsul.domain.catalog.types import SERF_CHECK_ID, Node
-from proconsul.domain.enrolment.agent_ca import AGENT_CA
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, AGENTS
 from proconsul.domain.errors import RestoreError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.enrolment.agent_ca.upgrade import imported_rows
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft import recovery
 from proconsul.raft.core.types import SnapshotMeta
@@ -31,7 +31,6 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.table import TOKENS
 from proconsul.util.address import Address, parse_host_port
 from proconsul.util.command_errors import CommandError
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import Configuration, RaftPeer
 
 _STAGED = "raft.new"
@@ -51,9 +50,8 @@ class SavedState:
                 " `proconsul snapshot restore`"
             )
         self.ca = ca
-        stored = Membership.decode(self.store.metadata.with_prefix(KEY_PREFIXES))
-        earlier = run_to_completion(imported_rows(stored, self.store, self.datacenter()))
-        self.record = stored.merged(Membership.of(*earlier))
+        self.record = Membership.decode(self.store.metadata.with_prefix(KEY_PREFIXES))
+        check_snapshot(self.record, self.store.metadata.all(AGENTS).value)
 
     def agents(self) -> list[Node]:
         """Returns the nodes of the catalog that ran an agent."""

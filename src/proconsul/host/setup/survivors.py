@@ -90,8 +90,6 @@ def distrust_branches(survivors: Sequence[Survivor], known: Membership, own: str
 
     `known` may be older than a branch, so a server that it lacks has to show a full member's signed row.
     """
-    if not known.is_strict:
-        return list(survivors)
     signed = [
         signed_updates(known, row.route.datacenter, row.record or Membership(), None)
         for row in survivors

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 
@@ -121,7 +120,7 @@ class _AgentObserver:
 
     def registrations(self) -> ObservedRegistrations:
         agent = self._reader().agent
-        problems = _attempt(agent.proxy_problems)  # An older agent lacks the route.
+        problems = _attempt(agent.proxy_problems)
         return ObservedRegistrations(
             agent.services(),
             list(agent.checks().values()),
@@ -147,12 +146,7 @@ class _AgentObserver:
         is_primary = isinstance(status, FederationStatus) and any(
             row.local and row.primary for row in status.datacenters
         )
-        try:
-            response = self._reader(LINKS_S).mesh.edge(dc=None if is_primary else config.datacenter)
-        except ApiError as error:
-            if error.status == HTTPStatus.NOT_FOUND:  # An older agent still runs.
-                return None
-            raise
+        response = self._reader(LINKS_S).mesh.edge(dc=None if is_primary else config.datacenter)
         report = to_report(response, EdgeReport)
         is_relevant = is_primary or report.gaps or any(row.instances for row in report.gateways)
         return report if is_relevant else None

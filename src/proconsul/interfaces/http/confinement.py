@@ -35,9 +35,7 @@ async def _confine(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
     try:
         report = await api.agent.rpc(methods.FEDERATION_CONFINE, request)
     except UnknownMethodError:
-        raise HttpError(
-            409, "A server runs HashiCorp Consul or an older proconsul: first upgrade all servers"
-        ) from None
+        raise HttpError(409, "A server runs HashiCorp Consul: first upgrade all servers") from None
     if report.refusal:
         raise HttpError(409, report.refusal)
     return api.json(req, report)

@@ -224,7 +224,7 @@ async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:
     _, body = await api.agent.snapshot(request, _body(req.request))
     has_no_tokens = api.config.server and not api.config.acl.enabled
     report = RestoreReport(tokens_compared=has_no_tokens)
-    # The restore has succeeded even without a report, which Consul and older leaders do not send.
+    # The restore has succeeded even without a report, which Consul does not send.
     with suppress(StreamError, msgspec.DecodeError):
         async with aclosing(body.limited(_REPORT_BYTES_MAX, IDLE_S)) as chunks:
             encoded = b"".join([chunk async for chunk in chunks])

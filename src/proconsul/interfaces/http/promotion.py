@@ -42,7 +42,7 @@ async def _promote(api: HttpApi, req: ApiRequest, *, dry_run: bool) -> Response:
     try:
         plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
     except UnknownMethodError:
-        refusal = f"a server runs HashiCorp Consul or an older proconsul: {MANUAL_PROCEDURE}"
+        refusal = f"a server runs HashiCorp Consul: {MANUAL_PROCEDURE}"
         plan = PromotionPlan(api.config.identity.primary_datacenter, target, refusals=(refusal,))
     if plan.refusals and not dry_run:
         raise HttpError(409, "\n".join(plan.refusals))

@@ -14,7 +14,7 @@ from proconsul.domain.error_decoder import wrap_error
 from proconsul.domain.errors import ProviderStateError
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.vault_config import VAULT, auth_type, parse_vault
+from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault
 from proconsul.mesh.ca.provider import (
     NO_PROVIDER,
     PROVIDER,
@@ -120,10 +120,6 @@ def _require_vault_support(
     problem = servers.refusal(Capability.VAULT_KEY_REFERENCES, "cannot use our keys in Vault")
     if problem and old.provider == VAULT:
         return  # Consul has its own provider for Vault
-    if not problem and (method := auth_type(config.config or {})) not in ("", "approle"):
-        problem = servers.refusal(
-            Capability.VAULT_AUTH_METHODS, f"cannot log in to Vault by {method}"
-        )
     if problem:
         raise CaError(problem.reason)
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.acl.filtering import require
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.gateway_policy import (
@@ -124,16 +123,6 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
 
 
 def require_certificate_support(context: ServerContext, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if a server would misread a gateway's certificate, or expose a new one's key.
-
-    An existing certificate can always be renewed, and beside Consul's servers their rule for keys applies.
-    """
+    """Raises `RequestError` if a server would misread a gateway's certificate."""
     if isinstance(entry, c.APIGatewayConfigEntry) and entry.certificates(c.FILE_SYSTEM_CERTIFICATE):
         require_kind(context, c.FILE_SYSTEM_CERTIFICATE)
-    if (
-        entry.kind == c.INLINE_CERTIFICATE
-        and context.store.config_entries.find(entry.kind, entry.name) is None
-        and context.raft_servers().has(Capability.OWN_KINDS)
-    ):
-        consequence = "would show the private key to read-only tokens"
-        refuse(context.replicas.refusal_anywhere(Capability.EDGE, consequence))

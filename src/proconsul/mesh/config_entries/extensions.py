@@ -60,7 +60,6 @@ async def check_extensions(context: ServerContext, entry: c.ConfigEntry) -> None
     if extensions == _extensions_of(context.store.config_entries.find(entry.KIND, entry.name)):
         return
     replicas = context.replicas
-    refuse(replicas.refusal_among_ours(Capability.ENVOY_EXTENSIONS, "cannot apply EnvoyExtensions"))
     if guards:
         refuse(replicas.refusal_in_federation(Capability.SCHEMA_1_16, "would drop the authorizer"))
     await compute(_check_with_envoy_types, extensions, entry.name if is_of_service else None)

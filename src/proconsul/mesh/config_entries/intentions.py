@@ -55,11 +55,9 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
             f"proconsul cannot change {kind} entries beside a server of {older.release.label}: "
             f"let that server lead, or {older.remedy}"
         )
-    # A secondary cannot refuse the primary's entries, and older builds would accept what we refuse.
+    # A secondary cannot refuse the primary's entries.
     is_copy = not context.config.identity.is_primary and kind not in c.LOCAL_KINDS
-    is_lenient = servers.has(Capability.OWN_KINDS) and (
-        is_copy or not servers.has(Capability.PEERING)
-    )
+    is_lenient = servers.has(Capability.OWN_KINDS) and is_copy
     request = replace(request, protects_exports=not is_lenient)
     joining = CONSUL_1_16 if context.store.tables.intentions_migrated else CONSUL_1_8
     if older or (servers.has(Capability.OWN_KINDS) and not joining.has(needed)):

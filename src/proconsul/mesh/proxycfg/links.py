@@ -15,7 +15,7 @@ from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.rpc import methods
 
 UNKNOWN_METHOD_S = 600.0
-"""How often servers of Consul, or of an older release, are asked again. They log each request."""
+"""How often servers of Consul are asked again. They log each request."""
 
 
 @dataclass(frozen=True, slots=True)

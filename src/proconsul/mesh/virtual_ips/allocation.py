@@ -12,9 +12,6 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain, product
-from operator import attrgetter
-
-from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import (
@@ -31,7 +28,6 @@ from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.system_metadata import Record
 from proconsul.mesh.config_entries.admission import OF_SERVICES
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.rpc.blocking import next_change
@@ -53,15 +49,6 @@ _SERVICES_PER_COMMAND = 32
 _REWRITES_IN_FLIGHT = 32
 _TOPICS = ("connect", "gateways-of", CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS)
 """The changes after which a name may lack an address."""
-
-
-class _FormerAddresses(Struct):
-    service: str
-    manual: list[str] | None = None
-
-
-_FORMER_TABLE = Record("virtual-ips", dict[str, _FormerAddresses])
-"""Earlier versions kept the addresses in this record."""
 
 
 async def enable(context: ServerContext) -> None:
@@ -90,8 +77,7 @@ async def run(context: ServerContext) -> None:
         if names is None:
             names = _all_names(store.tables)
             is_reserving = False
-        former = store.metadata.get(_FORMER_TABLE).value
-        is_used = is_reserving or bool(former) or _uses_transparent_mode(store.tables, names)
+        is_used = is_reserving or _uses_transparent_mode(store.tables, names)
         servers = context.raft_servers()
         if servers.need_current_rules() or (is_used and servers.has(Capability.VIRTUAL_IPS)):
             await enable(context)
@@ -103,10 +89,6 @@ async def run(context: ServerContext) -> None:
             missing = [name for name in names if find(store.tables, name) is None]
             spelled = await run_steps(map_rows(missing, partial(spellings_in_mesh, store)))
             await reserve(context, chain.from_iterable(spelled))
-            if former:
-                for row in filter(attrgetter("manual"), former.values()):
-                    await assign_manual(context, row.service, row.manual)
-                await context.update_record(_FORMER_TABLE, lambda _: None)
         elif is_used:
             version = -1
             is_reserving = False

@@ -202,7 +202,7 @@ class PeeringReporter:
 
 
 def _reports(server: ServerMeta) -> bool:
-    return server.has(Capability.REPORTS) and server.has(Capability.PEERING)
+    return server.has(Capability.REPORTS)
 
 
 def _denied(datacenter: str, reason: str) -> PeeringReport:

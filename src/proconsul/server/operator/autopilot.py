@@ -295,7 +295,7 @@ class Autopilot:
             for machine in record.members(self._context.datacenter)
             if machine.is_server
         }
-        return record.is_strict and listed <= known
+        return bool(record.machines) and listed <= known
 
     def _failed(self, peers: tuple[RaftPeer, ...]) -> tuple[list[Member], list[Member]]:
         """Returns the failed members in two lists: voters, and servers without a vote."""

@@ -125,7 +125,7 @@ class VerifiedMembers:
     async def responds(self, peer: RaftPeer) -> bool:
         """Asks a peer of Raft now, and returns True if it has that ID and is not leaving.
 
-        It then is a member, even if gossip conceals it. Older builds and Consul cannot respond.
+        It then is a member, even if gossip conceals it. Consul cannot respond.
         """
         try:
             to = Destination(self._pool.local().tags["dc"], "", parse_host_port(peer.address))

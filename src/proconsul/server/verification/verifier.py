@@ -16,10 +16,8 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat import capabilities
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.kubernetes import HOST_TAG
-from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import SOURCES_TAG
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -41,7 +39,7 @@ class VerifiedServer(NamedTuple):
     member: Member
     meta: ServerMeta
     describes_itself: bool
-    """False for Consul and our older builds, whose ID, address and status only gossip can supply."""
+    """False for Consul, whose ID, address and status only gossip can supply."""
 
     @property
     def is_alive(self) -> bool:
@@ -100,11 +98,9 @@ class Verifier:
         if hint is None:
             raise ProconsulError("it cannot describe itself, and gossip does not know it")
         tags = {k: v for k, v in hint.tags.items() if k not in _NEVER_FROM_GOSSIP}
-        # Consul logs an error for an unknown method, so it is not tested where it is expected.
-        may_be_ours = "proconsul" in hint.tags or self._has_managed_ca
-        if stats.capabilities or (may_be_ours and await _is_proconsul(connection, to, deadline)):
+        if stats.capabilities:
             tags["proconsul"] = hint.tags.get("proconsul", "")
-            tags[capabilities.TAG] = stats.capabilities or ""
+            tags[capabilities.TAG] = stats.capabilities
         return replace(hint, tags=tags, status=MemberStatus.ALIVE), False
 
     def _check(
@@ -126,12 +122,3 @@ class Verifier:
         if self._has_managed_ca or (self._has_gateways and names and not describes_itself):
             return name in names or f"*.{name.partition('.')[2]}" in names
         return True
-
-
-async def _is_proconsul(connection: PooledConnection, to: Destination, deadline: float) -> bool:
-    body = encode(DCSpecificRequest(datacenter=to.datacenter))
-    try:
-        await connection.call(methods.STATUS_CLOCK.name, body, deadline)
-    except UnknownMethodError:
-        return False
-    return True

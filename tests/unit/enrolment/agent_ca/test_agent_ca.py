@@ -15,13 +15,12 @@ from msgspec.structs import replace
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore
 from proconsul.app.server_core import ServerCore
-from proconsul.cluster import membership_file, tls_files
+from proconsul.cluster import tls_files
 from proconsul.dev.ports import free_port
 from proconsul.domain.enrolment.agent_ca import (
     AGENTS,
     AgentCaState,
     AgentName,
-    AgentRecord,
     Issued,
     KnownSigner,
     Phase,
@@ -37,7 +36,7 @@ from proconsul.domain.federation.remedies import remedy_text
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca import client as renewal
-from proconsul.enrolment.agent_ca import following, listing, rotation, signing, upgrade
+from proconsul.enrolment.agent_ca import following, listing, rotation, signing
 from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
 from proconsul.federation.status.health.signer import signer_faults
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -431,46 +430,3 @@ async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
     await agents.start("dc2")
     await until(lambda: agents.state("dc2").trust == agents.state().trust)
     await until(lambda: agents.has_confirmed("dc2", "dc2"))
-
-
-async def test_an_upgrade_keeps_the_machines_and_the_revocations_of_an_older_build(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    agents = Agents(tmp_path)
-    announce = upgrade._announce
-    for name in (membership_file.NAME, tls_files.LISTING_FILE):
-        (tmp_path / "dc1" / name).unlink()
-    monkeypatch.setattr(upgrade, "POLL_S", 0.02)
-    monkeypatch.setattr(upgrade, "_announce", lambda _: asyncio.sleep(0))  # as beside an old server
-    now = datetime.now(UTC)
-    pinned = signed_by(agent_ca.create_root(1, now), WEB)
-    revoked, unstarted = (
-        signed_by(agents.root, AgentName("dc1", node), 60) for node in ("bad", "new")
-    )
-    await agents.start("dc1")
-    try:
-        context = agents.contexts["dc1"]
-        for own, keys in ((pinned, (claims_of(pinned).key_id,)), (revoked, ())):
-            name = claims_of(own).name
-            await context.put_record(
-                AGENTS, AgentRecord(name, keys, int(now.timestamp())), name.node
-            )
-        await context.membership.commit(
-            Trust(signers=(KnownSigner("dc2", "k", agents.root.key_id),))
-        )
-        await agents.cores["dc1"].server.leadership.reassert()
-        monkeypatch.setattr(upgrade, "_announce", announce)
-        await until(lambda: upgrade.has_listed(context.membership.current, "dc1"))
-        await upgrade._end(context)
-        assert not context.membership.current.is_strict
-        await context.membership.commit(Datacenter("dc2", lists_machines=True))
-        await until(lambda: context.membership.current.is_strict)
-
-        await agents.renew(pinned)
-        await agents.renew(unstarted)
-        for own in (revoked, signed_by(agents.root, AgentName("dc1", "later"), -60)):
-            with pytest.raises(ProconsulError, match="is not listed"):
-                await agents.renew(own)
-        assert [row.node for row in context.membership.current.members()] == ["dc1", "new", "web"]
-    finally:
-        await agents.stop("dc1")

@@ -15,7 +15,13 @@ from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership, Row
-from proconsul.domain.federation.membership_rows import Datacenter, Endorsement, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import (
+    UNLISTED_KEYS,
+    Datacenter,
+    Endorsement,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.mesh_trust import MeshTrust
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GossipKeys
@@ -144,7 +150,7 @@ def test_the_view_has_no_tokens_grants_clients_or_reasons_of_others() -> None:
     assert view.tokens == view.grants == {}
     assert VICTIM.id in view.machines
     assert not view.is_active(VICTIM)
-    assert view.is_strict
+    assert UNLISTED_KEYS.id in view.revocations
 
 
 def _change(copy: Membership, datacenter: str, rng: Random) -> list[Row]:

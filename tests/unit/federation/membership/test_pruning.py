@@ -27,7 +27,6 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.pruning import (
     exposed_signers,
-    missed_revocations,
     prunable,
     tombstones_for,
 )
@@ -190,16 +189,6 @@ def test_only_a_client_that_was_invited_for_it_retires_after_an_unbroken_absence
     absences = Absences()
     polls = [absences.poll(members, alive) for alive in ([], [], ["c1"], [], [], [])]
     assert polls == [[], [], [], [], [], [ephemeral]]
-
-
-def test_an_older_build_is_told_no_more_than_the_tombstones_say() -> None:
-    older = Membership.of(*BASE, CLIENT, SERVER, replace(TILL, enrolment_id=SERVER.enrolment_id))
-    pruned = older.merged(Membership.of(_batch("dc1", "k1", "e1")))
-    pruned = _reported(pruned, _batch("shop", "k3", SERVER.enrolment_id))
-    told = older.merged(missed_revocations(pruned, older))
-    assert told.members() == [SERVER]
-    assert pruned.merged(told) == pruned
-    assert missed_revocations(pruned, told) == Membership()
 
 
 @pytest.mark.parametrize("name", ["s2", "another"])

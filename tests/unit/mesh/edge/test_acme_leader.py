@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
-from proconsul.compat.releases import CONSUL_1_16, UNANNOUNCED, Release
+from proconsul.compat.releases import CONSUL_1_16, UNGUARDED, Release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeIssuance
@@ -178,7 +178,7 @@ async def test_an_older_server_in_a_secondary_stops_no_renewal(
     server: Server, orders: Orders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await _obtain(server, orders)
-    older = [ServerSet("dc2", [ServerRelease("s2", UNANNOUNCED)])]
+    older = [ServerSet("dc2", [ServerRelease("s2", Release("older", UNGUARDED))])]
     monkeypatch.setattr(server.context.replicas, "_our_secondaries", lambda: older)
     assert "s2" in await error_of(server, "ConfigEntry.Apply", entry=acme_entry("blog"))
     await _write(server, _aged(61))
@@ -274,7 +274,7 @@ async def test_a_restored_certificate_is_renewed_with_the_restored_account(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [CONSUL_1_16, UNANNOUNCED])
+@pytest.mark.parametrize("release", [CONSUL_1_16])
 async def test_the_kind_is_refused_beside_a_server_that_would_not_renew(
     server: Server, release: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.compat.releases import THIS_BUILD, UNANNOUNCED
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.rpc.methods.operator import RaftStats
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.verification.verifier import VerifiedServer, Verifier
@@ -17,7 +17,7 @@ cluster = pytest.fixture(started_primary)
 
 
 @pytest.fixture(autouse=True)
-def _older_build(monkeypatch: pytest.MonkeyPatch) -> None:
+def _without_description(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ServerGossip, "describe", lambda *_: UNSET)
 
 
@@ -28,17 +28,16 @@ async def verify(cluster: Cluster, **forged: object) -> VerifiedServer:
     return await Verifier(server.config, server.network.dialer).verify(to, hint)
 
 
-async def test_tags_neither_add_nor_take_capabilities_of_an_older_build(
+async def test_tags_neither_add_nor_take_capabilities(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     consul = {k: v for k, v in cluster.first.lan.local().tags.items() if k != "proconsul"}
     assert (await verify(cluster, tags=consul)).meta.release == THIS_BUILD
     monkeypatch.setattr(cluster.first.views, "log_position", RaftStats)
-    assert (await verify(cluster)).meta.release == UNANNOUNCED
-    assert (await verify(cluster, tags=consul)).meta.release == UNANNOUNCED
+    assert (await verify(cluster)).meta.is_proconsul is False
 
 
-async def test_a_relay_to_an_older_build_lacks_its_name_in_the_certificate(
+async def test_a_relay_to_another_server_lacks_its_name_in_the_certificate(
     cluster: Cluster,
 ) -> None:
     with pytest.raises(ProconsulError, match=r"lacks the name ghost\.server\.dc1"):

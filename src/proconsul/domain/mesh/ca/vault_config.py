@@ -87,11 +87,6 @@ def parse_vault(raw: Mapping[str, Any] | None, *, needs_root: bool = False) -> V
     return VaultConfig(access=access, root=root, intermediate=intermediate)
 
 
-def auth_type(raw: Mapping[str, Any]) -> str:
-    """Returns the `Type` of the `AuthMethod` in the settings, or "". Raises `CaConfigError`."""
-    return _text(_fields("AuthMethod", _fields("Config", raw).get("authmethod")), "Type")
-
-
 def auth_params(raw: Mapping[str, Any]) -> dict[str, str]:
     """Returns the `Params` of the `AuthMethod` in the settings. Raises `CaConfigError`."""
     if not (method := _fields("AuthMethod", _fields("Config", raw).get("authmethod"))):

@@ -134,10 +134,9 @@ def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
 def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterator[Exposure]:
     """Yields the exposures of one revoked machine, in the order in which to close them."""
     if machine.is_server:
-        is_strict = context.membership.current.is_strict
         yield Exposure(
-            "A signing key of the agents' CA. It can deceive `setup -join` and clients of HTTPS"
-            + (", but no agent." if is_strict else ", and agents until all servers are upgraded."),
+            "A signing key of the agents' CA. It can deceive `setup -join` and clients of HTTPS,"
+            " but no agent.",
             ("proconsul tls ca rotate",),
         )
     name = machine.datacenter

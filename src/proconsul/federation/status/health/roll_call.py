@@ -7,8 +7,6 @@ from contextlib import suppress
 
 import msgspec
 
-from proconsul.compat import capabilities
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import (
     DEPARTED_MACHINES,
@@ -34,7 +32,7 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.self_check import QUERY, SELF_CHECK_S, TOO_SLOW, SelfCheck
 from proconsul.domain.federation.states import usable
 from proconsul.federation.status import faults
-from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
+from proconsul.gossip.core.serf import MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.context import ServerContext
@@ -48,13 +46,13 @@ FINDINGS_MAX = 32
 async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     """Returns what is wrong with the machines, within `ATTEMPTS * QUERY_S`. Raises `SerfError`.
 
-    An agent of an older build does not know the query, and only has to be alive in gossip.
+    An agent of Consul does not know the query, and only has to be alive in gossip.
     """
     record = context.membership.refresh()
     members = record.members(context.datacenter)
     listed = {row.node: row for row in sorted(members, key=lambda row: row.enrolled_s)}
     alive = {m.name.lower(): m for m in lan.members() if m.status is MemberStatus.ALIVE}
-    capable = {node for node, member in alive.items() if _checks_itself(member)}
+    capable = {node for node, member in alive.items() if "proconsul" in member.tags}
     checks = await _ask(lan, capable & listed.keys(), len(capable))
     gateways = context.store.catalog.mesh_gateways().value
     found = [_namesake(row) for row in members if row.enrolment_id != listed[row.node].enrolment_id]
@@ -81,7 +79,7 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
         found += rows[:1] or _of_gateway(machine, gateways)
         await checkpoint()
     known = {row.node for row in record.machines.values() if row.datacenter == context.datacenter}
-    for node in sorted((checks.keys() & alive.keys()) - known) if record.is_strict else ():
+    for node in sorted((checks.keys() & alive.keys()) - known) if record.machines else ():
         if checks[node].rpc_error and node.isprintable():
             found.append(_unlisted(context.datacenter, node))
     if (more := len(found) - FINDINGS_MAX) > 0:
@@ -95,11 +93,6 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
             )
         ]
     return found
-
-
-def _checks_itself(member: Member) -> bool:
-    announced = Capability.from_tag(member.tags.get(capabilities.TAG, ""))
-    return announced is not None and Capability.MEMBERSHIP in announced
 
 
 async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, SelfCheck]:

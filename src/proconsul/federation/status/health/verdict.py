@@ -50,7 +50,7 @@ async def inspect_all(
     reached: Sequence[WanServer],
     gateway: Gateway | None,
 ) -> list[Inspection | Refusal]:
-    """Returns the inspection of each server, or why it gave none. Older builds are left out.
+    """Returns the inspection of each server, or why it gave none. Those of Consul are left out.
 
     If no known server was `reached`, as when gossip fails, any server behind a working `gateway` is asked.
     """
@@ -62,7 +62,7 @@ async def inspect_all(
             server.send, Destination(datacenter, m.node, m.address), *request, deadline
         )
         for m in reached
-        if m.serves_inspections
+        if m.serves_reports
     }
     # The reports of a branch are checked only on pooled connections.
     if gateway and not reached and datacenter not in server.branches:
