@@ -104,7 +104,8 @@ class SetupFederation:
 
     def start_service(self, node: Node, service: str) -> None:
         """Starts `web` or `api` with its sidecar by hand."""
-        created = self.first.run(f"proconsul acl token create -service-identity {service}")
+        # A local token outlasts a confinement.
+        created = node.until(f"proconsul acl token create -local -service-identity {service}")
         (token,) = re.findall(r"SecretID: +(\S+)", created)
         node.until(f"proconsul acl token read -self -token {token}")
         node.run(

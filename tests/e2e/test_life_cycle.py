@@ -31,7 +31,6 @@ FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
     part.strip() for block in _BLOCKS[:2] for part in block.split("\n\n")
 )
 CALL_BY_PORT = "curl -s localhost:20000/health"
-"""A service that an earlier release has added has no names."""
 STEPS = steps_of("how-to/changing-machines.md") | steps_of("tutorials/install.md")
 HEAL_S = 120.0
 ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")

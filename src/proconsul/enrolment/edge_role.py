@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.federation.membership import Membership
 from proconsul.server.context import ServerContext
@@ -15,7 +16,9 @@ def check_edge(context: ServerContext, datacenter: str, *, is_branch: bool) -> R
             f"{datacenter} is a branch, and gets no private keys, so it cannot have an edge. Set the edge"
             f" up in a full member, and run `proconsul services publish -datacenter {datacenter}` there"
         )
-    return check_edge_name(context.membership.refresh())
+    # A server of Consul would not confine the token to its machine.
+    older = context.replicas.refusal_anywhere(Capability.EDGE, "does not know the role edge")
+    return older or check_edge_name(context.membership.refresh())
 
 
 def check_edge_name(record: Membership) -> Refusal | None:

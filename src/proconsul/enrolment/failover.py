@@ -8,6 +8,7 @@ from collections.abc import Iterator, Set
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.namesakes import LOCAL_NAMESAKES, Choices
 from proconsul.domain.federation.membership_rows import ListedToken
@@ -24,6 +25,7 @@ from proconsul.enrolment.tokens import PAUSE_S
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -52,11 +54,17 @@ def stored_entry(context: ServerContext, name: str) -> ServiceFailoverConfigEntr
     return entry if isinstance(entry, ServiceFailoverConfigEntry) else None
 
 
-def first_choices(holders: Set[str]) -> Choices:
+def older_server(context: ServerContext) -> Refusal | None:
+    """Returns the error that names a server without `FAILOVER_LISTS`, or None."""
+    consequence = "cannot keep services of one name separate"
+    return context.replicas.refusal_anywhere(Capability.FAILOVER_LISTS, consequence)
+
+
+def first_choices(context: ServerContext, holders: Set[str]) -> Choices:
     """Returns the choices for a name without an entry. If a restore has lost them, nothing is shared."""
     if len(holders) > 1:
         return Choices(frozenset())
-    return Choices(frozenset(holders))
+    return Choices(None if older_server(context) else frozenset(holders))
 
 
 def upsert(context: ServerContext, entry: ConfigEntry) -> ConfigEntryRequest | None:
@@ -90,7 +98,7 @@ def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
     for name in sorted({*stored, *tokens, *branches}):
         holders = {token.datacenter for token in tokens.get(name, ())}
         entry = stored_entry(context, name)
-        choices = Choices.of(entry) if entry or default else first_choices(holders)
+        choices = Choices.of(entry) if entry or default else first_choices(context, holders)
         if choices is None:
             continue
         if granted := branches.get(name):
@@ -105,7 +113,9 @@ def _changes(context: ServerContext) -> Iterator[ConfigEntryRequest]:
         if entry and (is_replaced or not holders):
             yield ConfigEntryRequest(DELETE, context.datacenter, entry)
         elif request := upsert(context, choices.entry(name, holders)):
-            yield request
+            has_lists = choices.shared or choices.separate
+            if not (has_lists and older_server(context)):
+                yield request
 
 
 async def keep_local_namesakes(context: ServerContext) -> None:

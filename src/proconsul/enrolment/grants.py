@@ -34,9 +34,11 @@ BRANCH_TIMEOUT_S = 3.0
 
 
 def check_servers(context: ServerContext) -> None:
-    """Raises `GrantRefusedError` without the managed CA."""
+    """Raises `GrantRefusedError` without the managed CA, or beside a server of Consul."""
     if not context.config.agent_ca.enabled:
         raise GrantRefusedError(str(UnmanagedError(context.datacenter)))
+    if problem := context.replicas.refusal_anywhere(Capability.GRANTS, "does not know grants"):
+        raise GrantRefusedError(problem.reason)
 
 
 def select_machines(record: Membership, request: GrantRequest) -> list[ListedMachine]:

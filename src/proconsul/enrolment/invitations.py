@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
@@ -173,6 +174,10 @@ def _check_usable(
             f"{primary} has no mesh gateway through which {name} could reach it: start one, or add"
             f" one with `proconsul federation invite -role gateway {primary}`"
         )
+    if request.retire_after_ns and (
+        problem := context.replicas.refusal_anywhere(Capability.PRUNING, "cannot retire machines")
+    ):
+        raise DomainError(problem.reason)
     if request.servers and (site.has_started or SERVER not in roles):
         raise DomainError("-servers applies only to the servers of a new datacenter: leave it out")
     exists = (

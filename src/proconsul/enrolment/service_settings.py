@@ -181,17 +181,37 @@ def _failover_entry(
         shared = frozenset(operators.datacenters or ()) or None
         choices = Choices(shared, frozenset(operators.separate or ()))
     elif not (choices and holders):
-        choices = failover.first_choices(holders or {here})
+        choices = failover.first_choices(context, holders or {here})
         if not (settings.choice or holders):
             _refuse_namesake(name, here, holders, by_hand)
-    if settings.choice == SHARED:
-        choices = choices.sharing(here, holders, by_hand)
-    elif settings.choice:
-        choices = choices.separating(here)
+    if settings.choice:
+        choices = _choose(
+            context,
+            choices=choices,
+            choice=settings.choice,
+            here=here,
+            holders=holders,
+            by_hand=by_hand,
+        )
     elif here not in choices.separate:
         # It may still be listed as shared because of a service that it has removed.
         _refuse_namesake(name, here, holders, by_hand)
     return choices.entry(name, {*holders, here})
+
+
+def _choose(
+    context: ServerContext,
+    choices: Choices,
+    choice: str,
+    here: str,
+    holders: Set[str],
+    by_hand: Set[str],
+) -> Choices:
+    if problem := failover.older_server(context):
+        if choice == SHARED and (choices == Choices(None) or here in (choices.shared or ())):
+            return choices
+        raise SettingsRefusedError(problem.reason)
+    return choices.sharing(here, holders, by_hand) if choice == SHARED else choices.separating(here)
 
 
 def _refuse_namesake(name: str, here: str, holders: Set[str], by_hand: Set[str]) -> None:

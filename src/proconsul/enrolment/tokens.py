@@ -54,6 +54,7 @@ log = logging.getLogger("proconsul.enrolment")
 INITIAL_TOKENS_CREATED = Record("initial-tokens", bool)
 PAUSE_S = 0.5
 """Changes of the record within this time are handled together."""
+UPGRADE_POLL_S = 5.0
 
 
 async def issue_tokens(context: ServerContext, machine: ListedMachine) -> dict[str, str]:
@@ -237,7 +238,7 @@ async def reconcile(context: ServerContext) -> None:
         await context.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(revoked))
         log.info("deleted revoked tokens of machines: count=%d", len(revoked))
     unlisted = [row for row in rows.values() if row.id not in listed and ledger.is_valid(row)]
-    if unlisted and is_primary:
+    if unlisted and is_primary and records_deletions(context):
         await context.membership.commit(*unlisted)
 
 
@@ -290,6 +291,7 @@ async def reconcile_forever(context: ServerContext) -> None:
     """A leader routine. A restore starts it again."""
     while True:
         record = context.membership.refresh()
+        timeout_s = RECHECK_S if records_deletions(context) else UPGRADE_POLL_S
         await reconcile(context)
         await asyncio.sleep(PAUSE_S)
         # A branch also makes new tokens local.
@@ -298,4 +300,9 @@ async def reconcile_forever(context: ServerContext) -> None:
             if context.is_branch
             else context.membership.next_revocation
         )
-        await wait(record, RECHECK_S)
+        await wait(record, timeout_s)
+
+
+def records_deletions(context: ServerContext) -> bool:
+    """Returns False while Consul may lead, which would delete a token without revoking it in the record."""
+    return context.raft_servers().has(Capability.MEMBERSHIP)

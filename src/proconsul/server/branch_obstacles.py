@@ -9,10 +9,11 @@ import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
+from proconsul.compat.capabilities import TAG, Capability
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.confinement import Obstacles
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.gossip.core.serf import MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.errors import ProconsulError
@@ -61,17 +62,22 @@ def _software(context: ServerContext, gossip: ServerGossip) -> Iterator[str]:
     """Yields the obstacles among the agents' versions. Failed agents count, because they may return."""
     members = {f"{row.name}.{context.datacenter}": row for row in gossip.lan.members()}
     members |= {name: server.member for name, server in gossip.servers().items()}
-    agents = [
-        printable(name[:128])
-        for name, member in sorted(members.items())
-        if member.status is not MemberStatus.LEFT and "proconsul" not in member.tags
-    ]
-    if agents:
+    names: dict[str, list[str]] = {}
+    for name, member in sorted(members.items()):
+        if member.status is not MemberStatus.LEFT and not _confines(member):
+            software = "an older proconsul" if "proconsul" in member.tags else "HashiCorp Consul"
+            names.setdefault(software, []).append(printable(name[:128]))
+    for software, agents in names.items():
         more = f" and {len(agents) - NAMES_MAX} more" if len(agents) > NAMES_MAX else ""
         yield (
-            f"HashiCorp Consul runs on {', '.join(agents[:NAMES_MAX])}{more}, and neither it nor its proxies"
+            f"{software} runs on {', '.join(agents[:NAMES_MAX])}{more}, and neither it nor its proxies"
             " confine a branch: install this version there, or stop it and use `proconsul force-leave`"
         )
+
+
+def _confines(member: Member) -> bool:
+    announced = Capability.from_tag(member.tags.get(TAG, ""))
+    return announced is not None and Capability.BRANCHES in announced
 
 
 def _foreign_keys(context: ServerContext) -> Iterator[str]:
@@ -118,6 +124,6 @@ async def _query(context: ServerContext, datacenter: str, token: str) -> Obstacl
         async with asyncio.timeout(QUERY_S):
             return await context.call(methods.FEDERATION_OBSTACLES, request)
     except UnknownMethodError:
-        return Obstacles((f"{datacenter} runs Consul: upgrade its servers",))
+        return Obstacles((f"{datacenter} runs Consul or an older proconsul: upgrade its servers",))
     except (ProconsulError, TimeoutError) as error:
         return Refusal(str(error) or "timeout")

@@ -97,10 +97,9 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     for release in (CONSUL_1_8, CONSUL_1_9):
         assert obstacle(restored(PEERED), release) == "the peering east"
     fsm = restored(ENDED)
-    assert obstacle(fsm, UNANNOUNCED) == "the config entry exported-services/default"
     deletion = pack("exported-services") + pack({"Op": "delete", "Entry": {"Name": "default"}})
     fsm.apply(1000, bytes([MessageType.CONFIG_ENTRY]) + pack(deletion))
-    assert obstacle(fsm, UNANNOUNCED) == ""
+    assert obstacle(fsm, CONSUL_1_16) == ""
     assert obstacle(fsm, CONSUL_1_9) == "the config entry api-gateway/edge"
     assert obstacle(fsm, CONSUL_1_8) == "the config entry api-gateway/edge"
 

@@ -15,7 +15,6 @@ from proconsul.domain import requirements
 from proconsul.domain.catalog.types import NodeService, ServiceConnect, ServicePort
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.ca.types import CAConfiguration
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.server.operator import admission
@@ -24,7 +23,6 @@ from tests.support.single_server import call, error_of, leading_server
 
 TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2", "id": "s2", "dc": "dc1"}
 CONSUL = parse_server("s2", "127.0.0.2", TAGS)
-OLDER = parse_server("s2", "127.0.0.2", TAGS | {"proconsul": "0.1.0"})
 
 
 @pytest.fixture(autouse=True)
@@ -79,7 +77,6 @@ async def test_only_new_fields_wait_until_gossip_knows_the_leader(
     [
         (CONSUL, "Consul 1.8"),
         (parse_server("s2", "127.0.0.2", TAGS | {"build": "1.15.4:"}), "Consul 1.9 to 1.15"),
-        (OLDER, "an older proconsul"),
     ],
 )
 async def test_peering_is_refused_beside_a_server_that_lacks_it(other: Any, release: str) -> None:
@@ -111,7 +108,7 @@ async def test_a_new_server_declines_its_vote_only_if_an_older_consul_has_a_peer
         assert guard.declines_vote() == declines
 
 
-@pytest.mark.parametrize("tags", [{"build": "1.16.4:"}, {"proconsul": "0.1.0"}])
+@pytest.mark.parametrize("tags", [{"build": "1.16.4:"}, {"build": "1.22.0:"}])
 async def test_no_deletion_of_a_secondarys_exports_reaches_a_server_that_would_redirect_it(
     tags: dict[str, str],
 ) -> None:
@@ -122,27 +119,3 @@ async def test_no_deletion_of_a_secondarys_exports_reaches_a_server_that_would_r
         entry = from_map({"Kind": "exported-services", "Name": "default"})
         error = await error_of(server, "ConfigEntry.Delete", datacenter="dc2", entry=entry)
         assert "nothing was written to dc2" in error
-
-
-@pytest.mark.parametrize(
-    ("other", "method", "params", "is_refused"),
-    [
-        (OLDER, "kubernetes", {"role": "ca"}, True),
-        (OLDER, "approle", {"role_id": "ca"}, False),
-        (None, "kubernetes", {"role": "ca"}, False),
-    ],
-)
-async def test_a_login_to_vault_is_refused_only_if_a_server_lacks_its_method(
-    other: Any, method: str, params: dict[str, str], is_refused: bool
-) -> None:
-    settings = {
-        "Address": "http://127.0.0.1:1",
-        "RootPKIPath": "root",
-        "IntermediatePKIPath": "dc1",
-        "AuthMethod": {"Type": method, "Params": params},
-    }
-    config = CAConfiguration(provider="vault", config=settings)
-    async with leading_server() as server:
-        server.context.replicas.joining = other
-        error = await error_of(server, "ConnectCA.ConfigurationSet", config=config)
-    assert (f"cannot log in to Vault by {method}: upgrade the server s2" in error) == is_refused

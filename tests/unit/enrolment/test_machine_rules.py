@@ -29,10 +29,8 @@ from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_proofs import AgentCertificate
 from tests.support.trust_values import (
     POLICY,
-    PRIMARY_SIGNER,
     READMITTED,
     REMOVED,
-    SECONDARY_SIGNER,
     TRUST,
     UNMANAGED,
     machine,
@@ -48,9 +46,6 @@ GRANT = Grant(WEB.enrolment_id, "api", 1)
 CERTIFICATE = AgentCertificate(
     AgentName("dc3", "s3", True), SERVER.key_id, issued_s=100, ends_s=200
 )
-PRIMARY = PRIMARY_SIGNER.public("dc1")
-SECONDARY = SECONDARY_SIGNER.public("dc3")
-UPGRADED = replace(UNLISTED_KEYS, at_s=100)
 
 
 @pytest.mark.parametrize(
@@ -76,7 +71,6 @@ def test_a_revoked_key_is_never_enrolled_again(known: list[Row], is_revoked: boo
         (record(SERVER, revocation(SERVER)), False),
         (record(SERVER, REMOVED), False),
         (record(SERVER, TRUST.revoking(frozenset({"dc3"}))), False),
-        (Membership.of(SERVER, TRUST), False),
         (Membership.of(SERVER, UNLISTED_KEYS), False),
     ],
 )

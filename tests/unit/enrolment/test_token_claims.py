@@ -17,7 +17,6 @@ from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens
-from proconsul.enrolment.agent_ca.upgrade import list_next_key
 from proconsul.enrolment.client import enrol
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
@@ -119,7 +118,9 @@ async def test_a_token_from_an_older_snapshot_does_not_pass_to_a_successor(
 ) -> None:
     await client(cluster)
     (row,) = cluster.first.context.membership.current.members("dc1", "web")
-    await list_next_key(cluster.first.context, row, "00")  # this row has no signature
+    await cluster.first.context.membership.commit(
+        replace(row, key_id="00", signer="", signature="")
+    )
     await write_as_an_older_build(cluster)
     with pytest.raises(AclNotFoundError):
         await cluster.first.acl.resolve(SECRET)

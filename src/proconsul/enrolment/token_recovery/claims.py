@@ -55,12 +55,14 @@ async def authenticate(context: ServerContext, request: c.TokenClaim) -> ListedM
     return machine
 
 
-def check_ready(policy: TrustPolicy, *, has_acls: bool) -> None:
+def check_ready(policy: TrustPolicy, *, has_acls: bool, records_deletions: bool) -> None:
     """Raises `DomainError` unless this datacenter can tell a lost token from a deleted one."""
     if not has_acls:
         raise AclDisabledError
     if not policy.has_managed_ca:
         raise UnmanagedError(policy.datacenter)
+    if not records_deletions:
+        raise DomainError(f"first upgrade all servers of {policy.datacenter}")
 
 
 def is_entitled(record: Membership, machine: ListedMachine, kind: str) -> bool:
@@ -155,6 +157,7 @@ class TokenClaims:
         check_ready(
             self._context.membership.policy,
             has_acls=self._context.config.acl.enabled,
+            records_deletions=tokens.records_deletions(self._context),
         )
         machine = await authenticate(self._context, request)
         issuer.check_target(self._context, machine.datacenter)
@@ -231,6 +234,8 @@ class TokenClaims:
     async def restore(self, request: c.LostTokens, call: Call) -> bool:
         """Takes listed tokens back from a secondary. Returns False if none of them is valid."""
         call.authorizer.require("acl:write")
+        if not tokens.records_deletions(self._context):
+            return False
         async with self._lock:
             ledger = self._context.membership.ledger
             rows = {

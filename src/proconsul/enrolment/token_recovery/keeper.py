@@ -24,6 +24,7 @@ from proconsul.domain.enrolment.machines import (
     is_replaceable,
 )
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim, TokenWatch
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.token_recovery.token_file import OwnTokens
@@ -41,6 +42,8 @@ RETRY_S_MIN = 0.25
 RETRY_S_MAX = 5.0
 WAIT_NS = 120 * 10**9
 CALL_S = 15.0
+UPGRADE_POLL_S = 30.0
+"""Servers of Consul log every call that they do not know."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +96,8 @@ class TokenKeeper:
                     backoff.reset()
                     continue
                 await self._claim()
+            except UnknownMethodError:
+                await asyncio.sleep(UPGRADE_POLL_S)
             except (ProconsulError, OSError) as error:
                 if (
                     missing

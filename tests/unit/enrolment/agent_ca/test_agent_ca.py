@@ -230,13 +230,15 @@ async def test_a_client_gets_no_address_that_it_has_certified_itself(agents: Age
     assert "10.0.0.1" not in claims_of(await agents.renew(forged)).name.addresses
 
 
-async def test_a_revocation_ends_every_key_to_which_an_older_agent_has_changed(
+async def test_a_renewal_keeps_the_key_and_a_revocation_ends_it(
     agents: Agents,
 ) -> None:
     first = await agents.enrol("web")
     membership = agents.contexts["dc1"].membership
     (row,) = membership.current.members("dc1", "web")
-    second = await agents.renew(first, agent_ca.new_key())
+    with pytest.raises(ProconsulError, match="cannot change the key of web"):
+        await agents.renew(first, agent_ca.new_key())
+    second = await agents.renew(first)
     assert claims_of(await agents.renew(second)).name == claims_of(first).name
     await membership.commit(*listing.revocations_of(membership.current, row, 0, ""))
     for own in (first, second):

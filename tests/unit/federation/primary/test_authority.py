@@ -51,12 +51,12 @@ def test_only_members_of_our_federation_change_the_roles(case: str) -> None:
 @pytest.mark.parametrize(
     ("known", "policy", "expected"),
     [
-        (Membership(), POLICY, READMITTED),
+        (Membership(), POLICY, Roles()),
         (Membership(), UNMANAGED, Roles()),
         (record(), replace(POLICY, primary_datacenter="dc3"), READMITTED),
     ],
 )
-def test_a_datacenter_readmits_itself_only_as_the_primary_or_during_an_upgrade(
+def test_a_datacenter_readmits_itself_only_as_the_primary(
     known: Membership, policy: TrustPolicy, expected: Roles
 ) -> None:
     theirs = RolesResponse(policy.primary_datacenter, READMITTED)

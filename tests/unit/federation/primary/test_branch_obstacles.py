@@ -48,7 +48,6 @@ async def _refusal(settings: dict[str, Any], **responses: Obstacles | Exception)
         ("context.config.agent_ca.enabled", False, "agent_ca.enabled"),
         ("context.config.acl.enabled", False, "acl.enabled"),
         ("context.config.federates_through_gateways", False, "mesh gateways"),
-        (RECORD, Membership(), "finish the upgrade"),
         ("gossip.lan.members.return_value", [CONSUL], "Consul runs on web1.dc1"),
         ("gossip.servers.return_value", {"s.dc2": SimpleNamespace(member=CONSUL)}, "on s.dc2"),
     ],

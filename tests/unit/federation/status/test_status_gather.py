@@ -295,6 +295,7 @@ async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
         return None if node == banner_node_at(*wrong) else Banner.READY
 
     monkeypatch.setattr(status_probe.FederationProber, "_banner", banner)
+    monkeypatch.setattr(Vantage, "inspects", lambda *_: False)
     async with world(authority) as w:
         rows = [gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)]
         w.looker.known_states = [state("dc2", *rows)]

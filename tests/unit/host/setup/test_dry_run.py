@@ -130,25 +130,6 @@ def test_the_files_of_an_own_ca_are_previewed(system: FakeSystem) -> None:
     assert re.findall(r"Delete .*/dc1/(.*)", steps) == ["s1/agent.hcl", "s1/secrets.hcl"]
 
 
-def test_an_upgrade_is_previewed(system: FakeSystem, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert main(["setup", *HERE, "-role=server,gateway"]) == 0
-    assert system.dry_run("-upgrade") == []
-    (system.root / "config/sockets.hcl").unlink()
-    monkeypatch.setattr(observation, "_primary_group", lambda _: 7)
-    system.properties["ActiveState"] = "active"
-    system.effects.reset_mock()
-    assert "10-isolation.conf" in system.compare("-upgrade")
-    assert [" ".join(call.args[:2]) for call in system.effects.run.mock_calls] == [
-        "groupadd --system",
-        "systemctl daemon-reload",
-        "systemctl stop",
-        "usermod --gid=proconsul-gateway",
-        "systemctl start",
-        "systemctl daemon-reload",
-        "systemctl try-restart",
-    ]
-
-
 async def test_a_preview_of_a_join_or_of_other_roles_leaves_the_only_use_of_the_invitation(
     system: FakeSystem, cluster: Cluster
 ) -> None:
@@ -225,3 +206,12 @@ def test_damaged_secrets_fail_a_preview_and_do_not_stop_the_agent(
     system.effects.reset_mock()
     assert main(["setup", "-snapshots=false"]) == 1
     assert (system.files(), system.effects.mock_calls) == (before, [])
+
+
+def test_a_gateway_in_the_agents_group_needs_the_oldest_release_first(
+    system: FakeSystem, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(observation, "_primary_group", lambda _: 7)
+    assert main(["setup", *HERE, "-role=server,gateway"]) == 1
+    assert "install proconsul 0.2.0" in capsys.readouterr().err
+    assert not (system.root / "config/agent.hcl").exists()

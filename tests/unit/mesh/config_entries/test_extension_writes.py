@@ -10,15 +10,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import (
     CONSUL_1_8,
+    CONSUL_1_9,
     CONSUL_1_16,
     THIS_BUILD,
     Release,
-    proconsul_release,
 )
-from proconsul.compat.servers import ServerRelease
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.config.sources import parse_object
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
@@ -53,8 +52,10 @@ def beside(release: Release) -> Any:
     other = SimpleNamespace(id="b", replica=ServerRelease("b", release))
     identity: Any = SimpleNamespace(datacenter="dc1", node_id="a")
     raft: Any = SimpleNamespace(configuration=lambda: [SimpleNamespace(servers=[other])])
-    router: Any = SimpleNamespace(datacenters=lambda: ["dc1"], servers=lambda _: [other])
-    return ReplicaTracker(identity, raft, Fsm().store, router, router.servers)
+    router: Any = SimpleNamespace(
+        datacenters=lambda: ["dc1"], server_set=lambda name: ServerSet(name, [other.replica])
+    )
+    return ReplicaTracker(identity, raft, Fsm().store, router, lambda _: [other])
 
 
 async def write(server: Any, rules: str, entry: dict[str, Any], op: str = "upsert") -> None:
@@ -131,7 +132,7 @@ async def test_an_invalid_extension_is_refused_with_the_reason(
 
 
 async def test_an_authorizer_is_refused_beside_a_server_that_could_lose_it(server: Any) -> None:
-    for release in (proconsul_release(~Capability.ENVOY_EXTENSIONS), CONSUL_1_8):
+    for release in (CONSUL_1_8, CONSUL_1_9):
         server.replicas = beside(release)
         with pytest.raises(RequestError, match=release.label):
             await write(server, OPERATOR, defaults("db", authz()))

@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
-from proconsul.compat.servers import ServerRelease
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
@@ -43,7 +43,7 @@ def primary_beside(secondary: Release) -> Server:
     server = Server()
     router = Mock(
         datacenters=lambda: ["dc2"],
-        servers=lambda _: [Mock(replica=ServerRelease("t1", secondary))],
+        server_set=lambda name: ServerSet(name, [ServerRelease("t1", secondary)]),
     )
     server.replicas = ReplicaTracker(identity("s1"), Mock(), server.store, router, Mock())
     return server

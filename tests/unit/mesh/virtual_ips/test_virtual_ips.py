@@ -102,12 +102,6 @@ async def test_addresses_are_stored_only_once_they_are_needed(
         assert db.settings.config == {"connect_timeout_ms": 7}
         assert server.store.tables.nodes.keys() <= {"s1"}
 
-        former = '{"db": {"service": "db", "address": "241.2.3.4", "manual": ["10.0.0.2"]}}'
-        await server.context.set_metadata("proconsul/virtual-ips:", former)
-        await write("service-defaults", "web")
-        await until(lambda: not server.store.metadata.has_records())
-        assert server.store.tables.virtual_ips["", "db"].manual_ips == ["10.0.0.2"]
-
 
 @pytest.mark.parametrize("is_allowed", [True, False])
 async def test_bootstrap_entries_need_the_permission_for_permissive_mode_too(
