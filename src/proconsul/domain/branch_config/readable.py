@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.requirements import has_unreadable_restriction, without_guarded_fields
@@ -20,9 +21,9 @@ from proconsul.util.steps import Steps, map_rows
 
 CLOSED_BY_WITHHOLDING = {
     c.API_GATEWAY: c.API_GATEWAY,
-    c.GatewayPolicyConfigEntry.KIND: c.API_GATEWAY,
+    GatewayPolicyConfigEntry.KIND: c.API_GATEWAY,
     c.HTTP_ROUTE: c.HTTP_ROUTE,
-    c.RoutePolicyConfigEntry.KIND: c.HTTP_ROUTE,
+    c.ROUTE_POLICY: c.HTTP_ROUTE,
     c.TCP_ROUTE: c.TCP_ROUTE,
     c.INGRESS_GATEWAY: c.INGRESS_GATEWAY,
     c.TERMINATING_GATEWAY: c.TERMINATING_GATEWAY,
