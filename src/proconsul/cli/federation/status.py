@@ -223,6 +223,10 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
         yield f"    {problem.reason}"
         if not is_cut:
             yield f"    what to do: {problem.remedy}"
+    if problems is None and status.running and status.last_error:  # from an older server
+        yield f"  last error: {status.last_error}"
+        if status.remedy:
+            yield f"  remedy: {status.remedy}"
 
 
 def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
