@@ -25,7 +25,7 @@ def why(side: Cluster, case: PeerCase, parameter: str) -> str:
 
 def causes(side: Cluster) -> list[str]:
     [peer] = side.primary.get("/v1/internal/peering-status")["Peers"]
-    return [problem["Cause"] for problem in peer["Problems"] if problem["Health"] != "degraded"]
+    return [problem["Cause"] for problem in peer["Problems"] if problem["Severity"] != "warning"]
 
 
 def test_both_sides_name_each_missing_step_of_a_call(worlds: Worlds) -> None:

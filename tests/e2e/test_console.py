@@ -21,9 +21,10 @@ from playwright.sync_api import Browser, expect
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.waiting import until
 from proconsul.domain.diagnosis.causes.peering import IMPORT_REFUSED
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.machines import MachineContact, MachineList, MachineSummary
 from proconsul.domain.peering.remedies import ask_peer
-from proconsul.peering.status.report import PeeringReport, PeerProblem, PeerRow, quoted
+from proconsul.peering.status.report import PeeringReport, PeerRow, quoted
 from proconsul.testing.worlds import Api, World
 from tests.e2e.console_browser import PHONE, Console, chromium, tab
 from tests.e2e.console_traffic import (
@@ -599,7 +600,7 @@ def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
 
 @pytest.mark.extended
 def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> None:
-    problem = PeerProblem.of(
+    problem = FindingRow.of(
         IMPORT_REFUSED.found(f"we refuse {quoted(HOSTILE * 4)}", remedy=ask_peer("acme"))
     )
     strings = (HOSTILE, "x" * 300)

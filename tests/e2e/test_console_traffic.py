@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
+from msgspec import to_builtins
 from playwright.sync_api import Browser, expect
 
 from proconsul.dev.load import SteadyCalls, steady_load
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
-from proconsul.domain.diagnosis.findings import sentence
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation import remedies
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WorldSpec, running_world
 from tests.e2e.console_browser import INSECURE_HOST, PHONE, Console, chromium, tab
@@ -113,8 +114,9 @@ def test_a_gap_shows_one_step_to_copy_and_folds_the_rest(console: Console) -> No
         *remedies.look_there("dc2"),
         *remedies.provided(remedies.NO_HELP, restart),
     )
-    text = sentence(remedies.remedy_text(remedy))
-    gap = {"Datacenter": "dc2", "Cause": "x", "Reason": "An agent is silent.", "Remedy": text}
+    gap = to_builtins(
+        FindingRow(datacenter="dc2", cause="x", reason="An agent is silent.", steps=remedy)
+    )
     page = console.page
     report = {"Calls": [], "Measured": [], "Gaps": [gap]}
     page.route(TRAFFIC, lambda route: route.fulfill(json=report))
@@ -138,7 +140,7 @@ def test_a_raw_error_is_folded_and_the_topology_stays(console: Console) -> None:
     console.visit("traffic")
     console.shows("The traffic cannot be measured")
     shows_call(console, "web dc1", "api dc2", State="Configured")
-    error = console.page.get_by_text("no way", exact=True)
+    error = console.page.get_by_text("Bad request: no way", exact=True)
     expect(error).to_be_hidden()
     console.page.get_by_text("The agent's error").click()
     expect(error).to_be_visible()

@@ -18,7 +18,10 @@ from msgspec import Struct
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.diagnosis import held_certificates as held
+from proconsul.domain.diagnosis.causes.certificates import EXPIRES
+from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
+from proconsul.domain.federation.remedies import Remedy, remedy_text
 from proconsul.net.tls_config import TlsContexts
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -170,7 +173,8 @@ class CertificateWatch:
             logging.ERROR if has_ended else logging.WARNING,
             "certificate %s: use=%s subject=%s valid_until=%s; %s",
             "has expired" if has_ended else "ends soon",
-            use.name, certificate.subject, _text(certificate.not_after), _advice(use, certificate),
+            use.name, certificate.subject, _text(certificate.not_after),
+            remedy_text(_remedy(use, certificate)),
         )  # fmt: skip
 
     def report(self) -> tuple[CertificateRow, ...]:
@@ -182,18 +186,28 @@ class CertificateWatch:
                 subject=certificate.subject,
                 valid_until=_text(certificate.not_after),
                 ends_soon=certificate.ends_soon(now),
-                remedy=_advice(use, certificate) if certificate.ends_soon(now) else "",
+                problem=_problem(use, certificate, now) if certificate.ends_soon(now) else None,
             )
             for use in self.uses
             if (certificate := self._known.get(use.name)) is not None
         )
 
 
-def _advice(use: Use, certificate: Certificate) -> str:
+def _problem(use: Use, certificate: Certificate, now: datetime) -> FindingRow:
+    end = certificate.not_after
+    finding = EXPIRES.found(
+        f"the certificate of {use.name} ({certificate.subject}) ends at {_text(end)}",
+        remedy=_remedy(use, certificate),
+        severity=Severity.CRITICAL if end <= now else None,
+    )
+    return FindingRow.of(finding)
+
+
+def _remedy(use: Use, certificate: Certificate) -> Remedy:
     kind = held.AUTO_ENCRYPT if use.is_from_servers() else use.kind
     if kind == held.MESH_INTERMEDIATE and certificate.issuer == certificate.subject:
         kind = held.MESH_ROOT  # The primary signs with its root.
-    return held.expiry_cause(kind, certificate.issuer).found().advice
+    return held.expiry_cause(kind, certificate.issuer).remedy_for()
 
 
 def _utc(seconds: float) -> datetime:

@@ -16,10 +16,8 @@ from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
-    from proconsul.diagnostics.inventory.rows import DatacenterFinding
-    from proconsul.diagnostics.overview.findings import Problem
+    from proconsul.domain.diagnosis.findings import FindingRow
     from proconsul.domain.federation.removal import Exposure
-    from proconsul.federation.status.reports import Probe
 
 T = TypeVar("T")
 
@@ -56,7 +54,7 @@ def two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
     return parsed.args[0], parsed.args[1]
 
 
-def failing_part(failure: Probe | Problem) -> str:
+def failing_part(failure: FindingRow) -> str:
     """Returns a word for the part that is at fault. Older servers report only the hop."""
     return failure.part or failure.hop
 
@@ -67,11 +65,11 @@ def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
         yield columnize([head, *cells])
 
 
-def findings(rows: Iterable[DatacenterFinding]) -> Iterator[str]:
+def findings(rows: Iterable[FindingRow]) -> Iterator[str]:
     """Yields a paragraph for each reason and remedy, with all datacenters that it concerns."""
     datacenters: dict[tuple[str, str], list[str]] = {}
     for row in rows:
-        datacenters.setdefault((row.reason, row.remedy), []).append(row.datacenter)
+        datacenters.setdefault((row.reason, row.advice), []).append(row.datacenter)
     for (reason, remedy), names in datacenters.items():
         lines = f"{some_names(names)}: {reason}", f"  what to do: {remedy}"
         yield "\n".join(

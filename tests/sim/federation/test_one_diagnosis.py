@@ -85,7 +85,10 @@ def test_maintenance_is_named_at_both_ends_and_its_remedy_needs_no_token(
         (advice,) = advice_of(c2)
         assert causes_of(t1, "db") == {cause}
         if cause:
-            assert rows_of(t1)["web -> db"]["Remedy"] + "." == problems_of(t1, "db")[0]["Remedy"]
+            row: Any = rows_of(t1)["web -> db"]
+            explained = problems_of(t1, "db")[0]
+            assert row["Remedy"] == explained["Remedy"]
+            assert row["Problem"]["Steps"] == explained["Steps"]
         if cause == "drained":  # `undrain` needs the admin interface of a real Envoy.
             assert f"`proconsul services undrain db -dir {c2.directory}`" in advice
             assert c2.as_root(f"maint -disable {options}")

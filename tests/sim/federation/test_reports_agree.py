@@ -7,7 +7,6 @@ import pytest
 
 from proconsul.diagnostics.overview.findings import State
 from proconsul.domain.base import prepared
-from proconsul.domain.diagnosis.findings import sentence
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.summary import findings_of
@@ -29,7 +28,7 @@ def agree_on(server: Machine, *causes: str) -> str:
         assert [
             (row["Problem"]["Cause"], row["State"], row["Problem"]["Remedy"])
             for row in server.get("/v1/internal/federation/matrix")["Causes"]
-        ] == [(root.cause.code, State.of(root.severity), sentence(root.advice)) for root in roots]
+        ] == [(root.cause.code, State.of(root.severity), root.advice) for root in roots]
         return True
 
     server.federation.until(agree, 40)

@@ -43,6 +43,8 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     assert line.endswith("replace cert_file and key_file, then run `proconsul reload`")
     assert await logged(now + 11 * HOUR_S) == [], "once a day"
     assert watch.report()[0].ends_soon
+    assert (problem := watch.report()[0].problem)
+    assert problem.steps
     (line,) = await logged(now + 35 * HOUR_S)
     assert line.startswith("ERROR certificate has expired")
 

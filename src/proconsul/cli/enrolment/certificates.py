@@ -13,6 +13,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, RootRotation
+from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.domain.diagnosis.held_certificates import KINDS, TOKEN
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
@@ -53,7 +54,7 @@ def list_all(parsed: Parsed) -> int:
         for row in rows
     ):
         return 1
-    return 0 if all(gap.is_absence for gap in report.gaps) else 2
+    return 0 if all(is_absence(gap) for gap in report.gaps) else 2
 
 
 def _horizon(within: str) -> datetime:
@@ -72,7 +73,7 @@ def _sections(report: CertificatesReport) -> Iterator[str]:
     yield from table(
         ["Valid until", "Status", "Kind", "Name", "Where", "ID", "Signed by"], map(_row, rows)
     )
-    for kind, remedy in {row.kind: row.remedy for row in rows if row.remedy}.items():
+    for kind, remedy in {row.kind: row.problem.advice for row in rows if row.problem}.items():
         yield printable(f"what to do ({kind}): {remedy}")
     if not all(row.done for row in report.rotation):
         head = ["Datacenter", "Active root", "Same as primary", "Leaves of the present CA"]

@@ -176,6 +176,6 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         lines.append(f"  severity: {cause.state.severity}")
         if cause.symptoms:
             lines.append(f"  noticed at: {some_names(cause.symptoms)}".replace("→", "to"))
-        lines.append(f"  what to do: {problem.remedy or 'Ask again.'}")
+        lines.append(f"  what to do: {problem.advice or 'Ask again.'}")
         lines += affected(parsed, cause.links) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))

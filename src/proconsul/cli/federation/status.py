@@ -13,7 +13,7 @@ from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, failing_part, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -25,7 +25,7 @@ from proconsul.federation.status.status_report import (
     ReplicationRow,
 )
 from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
-from proconsul.peering.status.report import DEGRADED, PeeringReport, PeerProblem
+from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
 from proconsul.util.command_errors import error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
@@ -93,7 +93,8 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     for certificate in report.certificates:
         if certificate.ends_soon:
             yield f"Certificate of {certificate.use} ends at {certificate.valid_until}"
-            yield f"  {certificate.subject}: {certificate.remedy}"
+            if certificate.problem:
+                yield f"  {certificate.subject}: {certificate.problem.remedy}"
     yield ""
     if len(report.datacenters) > TABULATED_MAX and not shows_all:
         groups = status_groups(report).items()
@@ -174,8 +175,9 @@ def _peers(report: PeeringReport) -> Iterator[str]:
             yield from map(_peer_problem, problems)
 
 
-def _peer_problem(problem: PeerProblem) -> str:
-    label = "WARNING" if problem.health == DEGRADED else f"{problem.part} {problem.health}"
+def _peer_problem(problem: FindingRow) -> str:
+    health = health_of(problem)
+    label = "WARNING" if health == DEGRADED else f"{problem.part} {health}"
     remedy = printable(problem.remedy).replace(". If ", ".\n    If ")
     return f"  {label} ({problem.cause}): {printable(problem.reason)}\n  what to do: {remedy}"
 
@@ -218,15 +220,13 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
         yield "Replication: runs on the leader of this datacenter, which does not report on it"
     else:
         yield f"Replication: runs on the leader of this datacenter{'' if problems else ', and works'}"
-    for problem in problems or ():
-        yield f"  NOT IN SYNC with the primary: {', '.join(problem.kinds)}"
+    for problem, kinds in status.kinds_by_problem().items():
+        yield f"  NOT IN SYNC with the primary: {', '.join(kinds)}"
         yield f"    {problem.reason}"
         if not is_cut:
             yield f"    what to do: {problem.remedy}"
     if problems is None and status.running and status.last_error:  # from an older server
         yield f"  last error: {status.last_error}"
-        if status.remedy:
-            yield f"  remedy: {status.remedy}"
 
 
 def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import textwrap
 
+from msgspec import to_builtins
+
 from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.host.installed import Installed
-from proconsul.host.status.advice import advise, federation_details
+from proconsul.host.status.advice import advise, federation_details, problems
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observer import observe
 from proconsul.host.status.rows import StatusRow
@@ -50,7 +53,8 @@ def show(parsed: Parsed) -> int:
     rows += diagnose(observed)
     advice = advise(observed.machine, rows)
     if as_json:
-        out(json.dumps([_json_row(row, advice) for row in rows], indent=4))
+        found = problems(observed.machine, rows)
+        out(json.dumps([_json_row(row, advice, found.get(row)) for row in rows], indent=4))
     else:
         out(columnize([[_mark(row), printable(row.subject), printable(row.state)] for row in rows]))
         _print_advice(advice)
@@ -59,9 +63,16 @@ def show(parsed: Parsed) -> int:
     return int(any(row.is_problem for row in rows))
 
 
-def _json_row(row: StatusRow, advice: dict[StatusRow, str]) -> dict[str, str]:
+def _json_row(
+    row: StatusRow, advice: dict[StatusRow, str], problem: FindingRow | None
+) -> dict[str, object]:
     remedy = advice[row] if row.is_problem else ""
-    return {"Subject": row.subject, "State": row.state, "Remedy": remedy}
+    return {
+        "Subject": row.subject,
+        "State": row.state,
+        "Remedy": remedy,
+        "Problem": to_builtins(problem),
+    }
 
 
 def _mark(row: StatusRow) -> str:

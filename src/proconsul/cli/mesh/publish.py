@@ -274,4 +274,4 @@ def _diagnose(client: Client, url: str) -> Refusal | None:
     report = explain_url(client, url, gateway="edge")
     if report.verdict != "fails" or (hop := report.problem) is None:
         return None
-    return Refusal(f"{hop.reason}\nWhat to do: {hop.remedy}")
+    return Refusal(f"{hop.reason}\nWhat to do: {hop.advice}")

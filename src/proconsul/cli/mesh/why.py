@@ -128,8 +128,8 @@ def render_paths(report: Report) -> Iterator[str]:
             verdict = hop.verdict.upper() if hop.cause else hop.verdict
             rows.append([f"  {hop.hop}", hop.datacenter, verdict, hop.reason])
             rows += [["", "", "", f"  {line}"] for line in hop.details]
-            if hop.remedy and hop != report.problem:
-                rows.append(["", "", "", f"what to do: {hop.remedy}"])
+            if hop.advice and hop != report.problem:
+                rows.append(["", "", "", f"what to do: {hop.advice}"])
         yield columnize([[*map(printable, row)] for row in rows])
     yield ""
     if report.caveat:
@@ -140,4 +140,4 @@ def render_paths(report: Report) -> Iterator[str]:
     if report.problem:
         hop = report.problem
         yield printable(f"  {hop.hop} in {hop.datacenter} ({hop.cause}): {hop.reason}")
-        yield printable(f"  what to do: {hop.remedy}")
+        yield printable(f"  what to do: {hop.advice}")

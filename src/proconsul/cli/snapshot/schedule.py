@@ -40,7 +40,7 @@ def status(parsed: Parsed) -> int:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
     with error_prefix("Error querying the servers"):
         overview = decode_report(connect(parsed).federation.servers().raw, Overview)
-    advice = [(item.cause, f"{item.reason.rstrip('.')}. {item.remedy}") for item in overview.advice]
+    advice = [(item.cause, f"{item.reason.rstrip('.')}. {item.advice}") for item in overview.advice]
     if overview.view != "live":
         raise CommandError("\n".join(text for _, text in advice))
     if not (report := overview.snapshots):

@@ -11,16 +11,6 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class Advice(Model):
-    """An object of `federation.servers`."""
-
-    severity: str = json_field("Severity")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    node: str = json_field("Node")
-
-
 class AutopilotRow(Model):
     """An object of `federation.servers`."""
 
@@ -47,7 +37,7 @@ class CallsReport(Model):
     """An object of `federation.calls`."""
 
     calls: list[models.ListedCall] = json_field("Calls")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class CertificateRow(Model):
@@ -57,7 +47,7 @@ class CertificateRow(Model):
     subject: str = json_field("Subject")
     valid_until: str = json_field("ValidUntil")
     ends_soon: bool = json_field("EndsSoon")
-    remedy: str = json_field("Remedy")
+    problem: models.Finding | None = json_field("Problem")
 
 
 class CertificatesReport(Model):
@@ -65,7 +55,7 @@ class CertificatesReport(Model):
 
     certificates: list[models.Expiring] = json_field("Certificates")
     rotation: list[models.RootRotation] = json_field("Rotation")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class ChangedLink(Model):
@@ -159,15 +149,6 @@ class CutService(Model):
     remains_in: list[str] = json_field("RemainsIn")
 
 
-class DatacenterFinding(Model):
-    """An object of `federation.plan_removal` and other operations."""
-
-    datacenter: str = json_field("Datacenter")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-
-
 class DatacenterProbe(Model):
     """An object of `federation.links`."""
 
@@ -176,18 +157,9 @@ class DatacenterProbe(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
-    hop: str = json_field("Hop")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
     needed_name: str = json_field("NeededName")
     offered_names: list[str] = json_field("OfferedNames")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
     inbound: bool = json_field("Inbound")
-    datacenter: str = json_field("Datacenter")
     servers: list[models.ServerProbe] = json_field("Servers")
     gateways: list[models.GatewayProbe] = json_field("Gateways")
     remote_gateways: list[models.Probe] = json_field("RemoteGateways")
@@ -198,6 +170,19 @@ class DatacenterProbe(Model):
     has_peers: bool = json_field("HasPeers")
     offline: bool = json_field("Offline")
     last_seen: str | None = json_field("LastSeen")
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
 
 
 class DatacenterRow(Model):
@@ -208,18 +193,9 @@ class DatacenterRow(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
-    hop: str = json_field("Hop")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
     needed_name: str = json_field("NeededName")
     offered_names: list[str] = json_field("OfferedNames")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
     inbound: bool = json_field("Inbound")
-    datacenter: str = json_field("Datacenter")
     servers: list[models.MemberRow] = json_field("Servers")
     gateways: list[models.GatewayRow] = json_field("Gateways")
     remote_gateways: list[models.Probe] = json_field("RemoteGateways")
@@ -241,6 +217,19 @@ class DatacenterRow(Model):
     federation_state: models.StateSummary | None = json_field("FederationState")
     unusable_gateways: list[models.UnusableGateway] = json_field("UnusableGateways")
     cut_by: list[str] = json_field("CutBy")
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
 
 
 class DecidingIntention(Model):
@@ -271,7 +260,7 @@ class Expiring(Model):
     valid_until: str = json_field("ValidUntil")
     signed_by: str = json_field("SignedBy")
     status: str = json_field("Status")
-    remedy: str = json_field("Remedy")
+    problem: models.Finding | None = json_field("Problem")
     datacenters: list[str] = json_field("Datacenters")
     holders: list[str] = json_field("Holders")
     holder_count: int = json_field("HolderCount")
@@ -336,6 +325,24 @@ class FederationStatus(Model):
     namesakes: list[models.NamesakeRow] = json_field("Namesakes")
 
 
+class Finding(Model):
+    """An object of `federation.plan_removal` and other operations."""
+
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
+
+
 class FollowPrimaryResult(Model):
     """An object of `federation.follow_primary`."""
 
@@ -350,18 +357,23 @@ class GatewayProbe(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
+    source: str = json_field("Source")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
-    source: str = json_field("Source")
 
 
 class GatewayRow(Model):
@@ -372,21 +384,26 @@ class GatewayRow(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
-    hop: str = json_field("Hop")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
     needed_name: str = json_field("NeededName")
     offered_names: list[str] = json_field("OfferedNames")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
     inbound: bool = json_field("Inbound")
     source: str = json_field("Source")
     gateway_of: str = json_field("GatewayOf")
     last_dial: str = json_field("LastDial")
     used: bool = json_field("Used")
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
 
 
 class Handover(Model):
@@ -414,7 +431,7 @@ class Impact(Model):
 
     services: list[models.CutService] = json_field("Services")
     calls: list[models.CutCall] = json_field("Calls")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class InvitationOptions(Model):
@@ -461,7 +478,7 @@ class Link(Model):
     """An object of `federation.matrix`."""
 
     state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     source: str = json_field("From")
     to: str = json_field("To")
     round_trip_ms: float | None = json_field("RoundTripMS")
@@ -490,7 +507,7 @@ class MatrixDatacenter(Model):
     """An object of `federation.matrix`."""
 
     state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     name: str = json_field("Name")
     view: str = json_field("View")
     seen_from: str = json_field("SeenFrom")
@@ -509,7 +526,7 @@ class MatrixGateway(Model):
     """An object of `federation.matrix`."""
 
     state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     node: str = json_field("Node")
     id: str = json_field("ID")
     address: str = json_field("Address")
@@ -520,7 +537,7 @@ class MatrixReplication(Model):
     """An object of `federation.matrix`."""
 
     state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     kind: str = json_field("Kind")
     index: int = json_field("Index")
     last_success: str | None = json_field("LastSuccess")
@@ -549,7 +566,7 @@ class MatrixServer(Model):
     """An object of `federation.matrix`."""
 
     state: str = json_field("State")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     node: str = json_field("Node")
     address: str = json_field("Address")
     leader: bool = json_field("Leader")
@@ -563,20 +580,24 @@ class MemberRow(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
+    gateway_of: str = json_field("GatewayOf")
+    status: str = json_field("Status")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
-    node: str = json_field("Node")
-    gateway_of: str = json_field("GatewayOf")
-    status: str = json_field("Status")
 
 
 class MetricSeries(Model):
@@ -604,17 +625,6 @@ class Peer(Model):
     alpn: str = json_field("ALPN")
 
 
-class PeerProblem(Model):
-    """An object of `federation.status` and other operations."""
-
-    cause: str = json_field("Cause")
-    part: str = json_field("Part")
-    health: str = json_field("Health")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-
-
 class PeerRow(Model):
     """An object of `federation.status` and other operations."""
 
@@ -629,7 +639,7 @@ class PeerRow(Model):
     imported: list[str] = json_field("Imported")
     exported: list[str] = json_field("Exported")
     bad_chains: dict[str, str] = json_field("BadChains")
-    problems: list[models.PeerProblem] = json_field("Problems")
+    problems: list[models.Finding] = json_field("Problems")
     datacenter: str = json_field("Datacenter")
 
 
@@ -637,7 +647,7 @@ class PeeringReport(Model):
     """An object of `federation.status` and other operations."""
 
     peers: list[models.PeerRow] = json_field("Peers")
-    problems: list[models.PeerProblem] = json_field("Problems")
+    problems: list[models.Finding] = json_field("Problems")
 
 
 class Place(Model):
@@ -654,10 +664,10 @@ class Prediction(Model):
 
     verdict: str = json_field("Verdict")
     quorums: list[models.Quorum] = json_field("Quorums")
-    consequences: list[models.DatacenterFinding] = json_field("Consequences")
+    consequences: list[models.Finding] = json_field("Consequences")
     services: list[models.ChangedService] = json_field("Services")
     routes: list[models.ChangedRoute] = json_field("Routes")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
     links: list[models.ChangedLink] = json_field("Links")
 
 
@@ -679,17 +689,22 @@ class Probe(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
 
 
 class ProbeReport(Model):
@@ -713,18 +728,6 @@ class ProbeSummary(Model):
     often_offline: list[str] = json_field("OftenOffline")
 
 
-class Problem(Model):
-    """An object of `federation.matrix` and other operations."""
-
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    hop: str = json_field("Hop")
-    part: str = json_field("Part")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
-
-
 class ProblemRow(Model):
     """An object of `federation.status`."""
 
@@ -733,18 +736,23 @@ class ProblemRow(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
+    gateway_of: str = json_field("GatewayOf")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
-    gateway_of: str = json_field("GatewayOf")
 
 
 class PromotionPlan(Model):
@@ -836,7 +844,7 @@ class RemovalReport(Model):
     cut_off: list[str] = json_field("CutOff")
     connections: str = json_field("Connections")
     references: list[models.Reference] = json_field("References")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class ReplicaProgress(Model):
@@ -851,15 +859,6 @@ class ReplicaProgress(Model):
     last_error: str = json_field("LastError")
 
 
-class ReplicationProblem(Model):
-    """An object of `federation.status`."""
-
-    kinds: list[str] = json_field("Kinds")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-
-
 class ReplicationRow(Model):
     """An object of `federation.status`."""
 
@@ -867,12 +866,11 @@ class ReplicationRow(Model):
     last_success: str | None = json_field("LastSuccess")
     last_failure: str | None = json_field("LastFailure")
     last_error: str = json_field("LastError")
-    remedy: str = json_field("Remedy")
     failures_in_a_row: int = json_field("FailuresInARow")
     remote_index: int = json_field("RemoteIndex")
     lag_states: int = json_field("LagStates")
     lag_indexes: int = json_field("LagIndexes")
-    problems: list[models.ReplicationProblem] = json_field("Problems")
+    problems: list[models.Finding] = json_field("Problems")
 
 
 class RootCause(Model):
@@ -881,7 +879,7 @@ class RootCause(Model):
     id: str = json_field("ID")
     title: str = json_field("Title")
     state: str = json_field("State")
-    problem: models.Problem = json_field("Problem")
+    problem: models.Finding = json_field("Problem")
     symptoms: list[str] = json_field("Symptoms")
     links: list[str] = json_field("Links")
 
@@ -926,18 +924,22 @@ class ServerProbe(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
-    node: str = json_field("Node")
 
 
 class ServerRow(Model):
@@ -954,7 +956,7 @@ class ServerRow(Model):
     raft: models.RaftProgress | None = json_field("Raft")
     disk: models.Disk | None = json_field("Disk")
     metrics: list[models.MetricSeries] = json_field("Metrics")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     snapshots: models.SnapshotsReport | None = json_field("Snapshots")
     read_replica: bool = json_field("ReadReplica")
 
@@ -972,7 +974,7 @@ class ServersReport(Model):
     quorum: int = json_field("Quorum")
     failure_tolerance: int | None = json_field("FailureTolerance")
     autopilot: models.AutopilotRow | None = json_field("Autopilot")
-    advice: list[models.Advice] = json_field("Advice")
+    advice: list[models.Finding] = json_field("Advice")
     servers: list[models.ServerRow] = json_field("Servers")
     snapshots: models.SnapshotsReport | None = json_field("Snapshots")
 
@@ -1030,7 +1032,7 @@ class StateSummary(Model):
 
 
 class Step(Model):
-    """An object of `federation.status` and other operations."""
+    """An object of `federation.plan_removal` and other operations."""
 
     action: str = json_field("Action")
     datacenter: str = json_field("Datacenter")
@@ -1041,6 +1043,9 @@ class Step(Model):
     note: str = json_field("Note")
     namespace: str = json_field("Namespace")
     peer: str = json_field("Peer")
+    where: str = json_field("Where")
+    what: str = json_field("What")
+    commands: list[str] = json_field("Commands")
 
 
 class Timeline(Model):
@@ -1067,7 +1072,7 @@ class TimelineSource(Model):
 
     name: str = json_field("Name")
     view: str = json_field("View")
-    problem: models.Problem | None = json_field("Problem")
+    problem: models.Finding | None = json_field("Problem")
     last_seen: str | None = json_field("LastSeen")
     servers: list[str] = json_field("Servers")
 
@@ -1087,15 +1092,20 @@ class WarningRow(Model):
     peer: models.Peer | None = json_field("Peer")
     address: str = json_field("Address")
     gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
+    inbound: bool = json_field("Inbound")
+    gateway_of: str = json_field("GatewayOf")
     hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
     part: str = json_field("Part")
     cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
     reason: str = json_field("Reason")
     remedy: str = json_field("Remedy")
     steps: list[models.Step] = json_field("Steps")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
-    inbound: bool = json_field("Inbound")
-    gateway_of: str = json_field("GatewayOf")

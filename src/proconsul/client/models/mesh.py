@@ -160,26 +160,14 @@ class DiscoveryTarget(Model):
     transparent_proxy: models.TransparentProxyConfig | None = json_field("TransparentProxy")
 
 
-class EdgeProblem(Model):
-    """An object of `mesh.edge`."""
-
-    datacenter: str = json_field("Datacenter")
-    cause: str = json_field("Cause")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    severity: str = json_field("Severity")
-
-
 class EdgeReport(Model):
     """An object of `mesh.edge`."""
 
     gateways: list[models.GatewaySummary] = json_field("Gateways")
     routes: list[models.RouteSummary] = json_field("Routes")
     certificates: list[models.PublicCertificate] = json_field("Certificates")
-    problems: list[models.EdgeProblem] = json_field("Problems")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    problems: list[models.Finding] = json_field("Problems")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class GatewaySummary(Model):
@@ -198,11 +186,18 @@ class Hop(Model):
     hop: str = json_field("Hop")
     datacenter: str = json_field("Datacenter")
     verdict: str = json_field("Verdict")
-    reason: str = json_field("Reason")
-    cause: str = json_field("Cause")
-    remedy: str = json_field("Remedy")
     details: list[str] = json_field("Details")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
     suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
 
 
 class ListenerSummary(Model):
@@ -280,7 +275,7 @@ class TrafficReport(Model):
     window_seconds: float = json_field("WindowSeconds")
     calls: list[models.MeasuredCall] = json_field("Calls")
     measured: list[models.MeasuredService] = json_field("Measured")
-    gaps: list[models.DatacenterFinding] = json_field("Gaps")
+    gaps: list[models.Finding] = json_field("Gaps")
 
 
 class VirtualIPAssignment(Model):

@@ -6,29 +6,26 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
-from proconsul.diagnostics.edge.report import BACKEND, EdgeProblem, EdgeReport
+from msgspec.structs import replace
+
+from proconsul.diagnostics.edge.report import BACKEND, EdgeReport
 from proconsul.diagnostics.edge.sites import fetch_summaries
 from proconsul.diagnostics.explanation.collector import collect
 from proconsul.diagnostics.explanation.diagnosis import diagnose
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.report import Hop, Verdict
+from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.explanation.source import gateway_entrance
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.diagnosis.edge_summary import EdgeFault, EdgeSummary
-from proconsul.domain.diagnosis.findings import Severity, sentence
+from proconsul.domain.diagnosis.findings import FindingRow, Severity, sentence
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.rpc.caller import RpcCaller
 
 BACKENDS_PER_BATCH = 16
 """The requests about this many backends are in flight together."""
-_SEVERITIES = {
-    Verdict.FAILS: Severity.CRITICAL,
-    Verdict.UNKNOWN: Severity.UNKNOWN,
-    Verdict.DEPENDS: Severity.WARNING,
-}
 
 
 async def report_edge(facts: Facts, token: str, rpc: RpcCaller, *, with_others: bool) -> EdgeReport:
@@ -59,21 +56,18 @@ def absence_of(gateway: str, place: str) -> EdgeFault:
     return EdgeFault.of(causes.NO_INSTANCE, API_GATEWAY, gateway, reason)
 
 
-def _in_causal_order(datacenters: Mapping[EdgeFault, str]) -> Iterator[EdgeProblem]:
+def _in_causal_order(datacenters: Mapping[EdgeFault, str]) -> Iterator[FindingRow]:
     faults = {fault.finding(datacenter): fault for fault, datacenter in datacenters.items()}
     for finding, root in root_causes_first(faults):
-        yield EdgeProblem(
-            datacenter=finding.datacenter,
-            cause=finding.cause.code,
+        yield replace(
+            FindingRow.of(finding).with_steps((root or finding).remedy),
             reason=sentence(finding.reason),
-            remedy=sentence((root or finding).advice),
             kind=faults[finding].kind,
             name=faults[finding].name,
-            severity=finding.severity,
         )
 
 
-def _backend_problems(calls: Sequence[MeshCall], facts: Facts) -> list[EdgeProblem]:
+def _backend_problems(calls: Sequence[MeshCall], facts: Facts) -> list[FindingRow]:
     problems = []
     for call in calls:
         own = dataclasses.replace(facts, call=call)  # The copies share requests and responses.
@@ -81,14 +75,14 @@ def _backend_problems(calls: Sequence[MeshCall], facts: Facts) -> list[EdgeProbl
         # Permissions are meant to deny some requests.
         if (hop := report.problem) and not hop.has_cause(intentions.PERMISSIONS):
             is_unknowable = hop.has_cause(intentions.PEER_DECIDES)
-            problem = EdgeProblem(
+            problem = FindingRow(
                 datacenter=call.datacenter,
                 cause=hop.cause,
                 reason=f"From {call.source} in {call.datacenter} to {call.destination}: {hop.reason}",
-                remedy=hop.remedy,
+                part=hop.part,
                 kind=BACKEND,
                 name=call.destination,
-                severity=Severity.WARNING if is_unknowable else _SEVERITIES[report.verdict],
+                severity=Severity.WARNING if is_unknowable else report.verdict.severity,
             )
-            problems.append(problem)
+            problems.append(problem.with_steps(hop.steps))
     return problems

@@ -2,23 +2,11 @@
 
 from __future__ import annotations
 
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.edge_summary import GatewaySummary, PublicCertificate, RouteSummary
-from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.diagnosis.findings import FindingRow
 
 BACKEND = "backend"
-
-
-class EdgeProblem(DatacenterFinding, frozen=True):
-    """The view of a finding about a config entry, or with the kind `backend` about a service.
-
-    A consequence has the remedy of its root cause.
-    """
-
-    kind: str = ""
-    name: str = ""
-    severity: Severity = Severity.CRITICAL
 
 
 class EdgeReport(GoStruct, frozen=True):
@@ -27,5 +15,6 @@ class EdgeReport(GoStruct, frozen=True):
     gateways: list[GatewaySummary]
     routes: list[RouteSummary]
     certificates: list[PublicCertificate]
-    problems: list[EdgeProblem]
-    gaps: list[DatacenterFinding]
+    problems: list[FindingRow]
+    """About config entries and backends. A consequence has the remedy of its root cause."""
+    gaps: list[FindingRow]

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
+from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery, EdgeSummary, UrlRequest
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
@@ -44,7 +45,7 @@ async def fetch_summaries(
         if request or await has_instances(first):
             reason = f"The servers of {first} cannot describe API gateways."
             finding = requests.LISTING_UNSUPPORTED.found(reason, datacenter=first)
-            client.gaps.append(DatacenterFinding.of(finding))
+            client.gaps.append(FindingRow.of(finding))
         return {}
     if with_others and (names := {gateway.name for gateway in summaries[first].gateways}):
         others = await client.everywhere(describe_if_present, skipped=first)
@@ -53,12 +54,12 @@ async def fetch_summaries(
     return summaries
 
 
-async def _may_run(client: InventoryClient, gap: DatacenterFinding, gateways: set[str]) -> bool:
+async def _may_run(client: InventoryClient, gap: FindingRow, gateways: set[str]) -> bool:
     """Returns False if the datacenter of a gap had none of the gateways when it last responded."""
     if gap.datacenter in client.branches:
         return False
-    if gap.cause != requests.LISTING_FAILS.code and not gap.is_absence:
+    if gap.cause != requests.LISTING_FAILS.code and not is_absence(gap):
         return True  # It has responded, and the token may not see its last names either.
     if (services := (await client.last_known(gap.datacenter)).services) is None:
-        return not gap.is_absence
+        return not is_absence(gap)
     return not gateways.isdisjoint(services)

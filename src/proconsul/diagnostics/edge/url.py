@@ -26,6 +26,7 @@ from proconsul.diagnostics.explanation.report import (
 )
 from proconsul.diagnostics.inventory.client import FAILURES, InventoryClient
 from proconsul.domain.catalog.types import API_GATEWAY, CheckServiceNode
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.edge_summary import (
     BackendShare,
@@ -102,9 +103,7 @@ class UrlExplainer:
         running = [self._follow(placed) for placed in chosen if placed.has_instances]
         reports = list(await run_concurrently("gateways", running))
         for gap in client.gaps:
-            silent = Hop(
-                "gateway", gap.datacenter, Verdict.UNKNOWN, gap.reason, gap.cause, gap.remedy
-            )
+            silent = Hop("gateway", gap.datacenter).unknown(received_finding(gap))
             reports.append(self._ending_with(silent))
         if not reports:
             place = "any datacenter" if with_others and not client.unasked else first

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.intentions import known_branches
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.federation.remedies import investigate, provided
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.rpc import methods
@@ -43,5 +42,7 @@ def with_grant_hint(facts: Facts, destination: Hop) -> Hop:
     is_plain = destination.datacenter == facts.call.datacenter
     if not (is_plain and destination.has_cause(calls.NOT_REGISTERED) and known_branches(facts)):
         return destination
-    hint = "A plain name leads to a branch only after `proconsul machines grant -branch BRANCH SERVICE`."
-    return replace(destination, remedy=f"{destination.remedy} {hint}")
+    hint = investigate(
+        "a plain name leads to a branch only after `proconsul machines grant -branch BRANCH SERVICE`"
+    )
+    return destination.with_steps(destination.steps + provided("it runs in a branch", hint))

@@ -24,16 +24,19 @@ from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
 from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence, shortened, worst
 from proconsul.diagnostics.explanation.trust import trusted_roots
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import callers, calls, intentions, routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import (
+    NO_HELP,
     investigate,
+    provided,
     remedy_text,
     restart_agent,
 )
@@ -162,9 +165,9 @@ def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
         return
     rows = filter(None, map(found.response.status.towards, (there, here)))
     if fault := next((fault for row in rows for fault in row.outbound_faults()), None):
-        problem = Problem.of(fault)
+        problem = problem_of(fault)
         hop = Hop("federation", there, suspects=problem.suspects)
-        yield hop.unknown(problem.finding())
+        yield hop.unknown(received_finding(problem))
 
 
 def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
@@ -198,14 +201,15 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
     name = _server_name(facts, target.service, there, target.service_subset)
     hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
     if hop and hop.has_cause(calls.NOT_CONNECTED) and first not in ("", facts.home):
-        mode = 'If only gateways may cross the firewall, set MeshGateway.Mode = "local".'
-        hop = replace(hop, remedy=f"{mode} {hop.remedy}")
+        mode = investigate('set MeshGateway.Mode = "local"')
+        only_gateways = provided("only gateways may cross the firewall", mode)
+        hop = hop.with_steps(only_gateways + provided("proxies may cross it", hop.steps))
     if hop and hop.has_cause(calls.PROXY_SILENT, calls.CONNECTION_CLOSED) and first:
-        other = (
-            f"Otherwise allow TCP from the gateways of {there} to the proxy, and give their token "
-            f"service:read on {shlex.quote(target.service)}."
+        other = investigate(
+            f"allow TCP from the gateways of {there} to the proxy, and give their token "
+            f"service:read on {shlex.quote(target.service)}"
         )
-        hop = replace(hop, remedy=f"{hop.remedy} {other}")
+        hop = hop.with_steps(hop.steps + provided(NO_HELP, other))
     yield from filter(None, [hop])
 
 

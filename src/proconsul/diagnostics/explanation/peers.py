@@ -21,7 +21,6 @@ from proconsul.diagnostics.explanation.instances import (
 )
 from proconsul.diagnostics.explanation.measured import DIALS_MAX, token_finding
 from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence
-from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import calls, intentions
 from proconsul.domain.diagnosis.causes import peering as peering_causes
 from proconsul.domain.diagnosis.findings import Cause, Component, Finding
@@ -38,8 +37,9 @@ from proconsul.domain.peering.report_names import peer_label
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis
+from proconsul.peering.status.document import decode_peering
 from proconsul.peering.status.facts import names_of
-from proconsul.peering.status.report import PeeringReport, PeerRow, quoted
+from proconsul.peering.status.report import PeerRow, quoted
 from proconsul.rpc import methods
 from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
@@ -108,7 +108,7 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
     if found.error:
         return found.unknown_hop(hop, "peering:read"), None
     try:
-        report = msgspec.json.decode(found.response.document, type=prepared(PeeringReport))
+        report = decode_peering(found.response)
     except msgspec.DecodeError as error:
         return found._replace(error=str(error)).unknown_hop(hop), None
     row = next((row for row in report.peers if go_lower(row.name) == go_lower(peer)), None)
@@ -117,7 +117,7 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
         remedy = investigate("correct the name") + provided("the peering is yet to be made", create)
         reason = f"there is no peer {peer} in {hop.datacenter}"
         return _stopped(hop, peering_causes.UNKNOWN_PEER.found(reason, remedy=remedy)), None
-    findings = [as_sentence(problem.finding()) for problem in row.problems]
+    findings = [as_sentence(finding) for finding in row.findings()]
     if fatal := next((each for each in findings if each.cause in _STOP_CALLS), None):
         return hop.fails(fatal), row
     if broken := next(

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.options import DCSpecificRequest
@@ -29,7 +29,7 @@ def no_relay(here: str, obstacle: str) -> Hop:
 
 def relay_hop(probe: DatacenterProbe) -> Hop:
     """Returns the hop of the relay that the probe has found in use. A detour is not a failure."""
-    details = [Problem.of(probe.detour).reason] if probe.detour else []
+    details = [problem_of(probe.detour).reason] if probe.detour else []
     reason = f"The gateways reach {probe.datacenter} through {probe.via}.{_round_trip(probe)}"
     return Hop("relay", probe.via).works(reason).with_details(details, len(details))
 

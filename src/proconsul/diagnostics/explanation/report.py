@@ -7,9 +7,9 @@ from enum import StrEnum
 from typing import Self
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
-from proconsul.domain.diagnosis.findings import Cause, Finding, sentence
+from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow, Severity, sentence
 
 DETAILS_MAX = 10
 TEXT_CHARS_MAX = 400
@@ -24,19 +24,26 @@ class Verdict(StrEnum):
     UNKNOWN = "unknown"
     FAILS = "fails"
 
+    @property
+    def severity(self) -> Severity | None:
+        """The severity of a finding that has this effect."""
+        return {
+            Verdict.DEPENDS: Severity.WARNING,
+            Verdict.UNKNOWN: Severity.UNKNOWN,
+            Verdict.FAILS: Severity.CRITICAL,
+        }.get(self)
 
-class Hop(Struct, frozen=True, rename="pascal"):
-    """One step of a call. Unless it works, `cause`, `reason` and `remedy` are the view of a finding."""
+
+class Hop(FindingRow, frozen=True):
+    """One step of a call. It is a finding unless it works."""
 
     hop: str
     datacenter: str
     verdict: Verdict = Verdict.WORKS
-    reason: str = ""
-    cause: str = ""
-    remedy: str = ""
     details: tuple[str, ...] = ()
-    suspects: tuple[str, ...] = ()
-    """The faults that the evidence leaves open, if the cause alone does not name one."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "severity", self.verdict.severity)
 
     def works(self, reason: str) -> Self:
         return replace(self, reason=reason)
@@ -52,11 +59,12 @@ class Hop(Struct, frozen=True, rename="pascal"):
 
     def _with(self, verdict: Verdict, finding: Finding) -> Self:
         return replace(
-            self,
+            self.with_steps(finding.remedy),
             verdict=verdict,
+            node=finding.node,
+            part=finding.cause.component.value,
             cause=finding.cause.code,
             reason=finding.reason,
-            remedy=sentence(finding.advice),
         )
 
     def has_cause(self, *causes: Cause) -> bool:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from proconsul.diagnostics.failover import intended_vacancies
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.gocase import go_lower
 
@@ -40,7 +40,7 @@ class ListedCall(GoStruct, frozen=True):
 
 class CallsReport(GoStruct, frozen=True):
     calls: list[ListedCall]
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
 
 
 def calls(inventory: Inventory, service: str = "") -> CallsReport:

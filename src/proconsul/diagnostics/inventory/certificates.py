@@ -7,16 +7,17 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from proconsul.agent import certificates as watch
 from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub
 from proconsul.domain.base import GoStruct, bytes_of, wire_name
 from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.findings import sentence
+from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.federation.remedies import investigate, provided
 from proconsul.domain.mesh.ca.types import CARoot
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import describe_certificates
@@ -54,7 +55,7 @@ class Expiring(Struct, rename=wire_name):
     valid_until: datetime
     signed_by: str = ""
     status: str = "retired"
-    remedy: str = ""
+    problem: FindingRow | None = None
     datacenters: list[str] = field(default_factory=list)
     holders: list[str] = field(default_factory=list)
     holder_count: int = 0
@@ -74,7 +75,7 @@ class RootRotation(GoStruct, frozen=True):
 class CertificatesReport(GoStruct, frozen=True):
     certificates: list[Expiring]
     rotation: list[RootRotation]
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
 
 
 async def collect(
@@ -119,7 +120,7 @@ def _check_branch(datacenter: str, found: DatacenterCertificates) -> None:
         raise WireError(f"it lists more than {BRANCH_ROWS_MAX} items: run this in the branch")
 
 
-def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[DatacenterFinding]:
+def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[FindingRow]:
     gaps = []
     for state, cause, problem in (
         (
@@ -132,7 +133,7 @@ def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[Dat
         if nodes := [agent.node for agent in agents if agent.problem == state]:
             reason = f"{len(nodes)} of {len(agents)} agents {problem}: "
             reason += ", ".join(nodes[:HOLDERS_SHOWN_MAX])
-            gaps.append(DatacenterFinding.of(cause.found(reason, datacenter=datacenter)))
+            gaps.append(FindingRow.of(cause.found(reason, datacenter=datacenter)))
     return gaps
 
 
@@ -147,7 +148,7 @@ def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
 def report(
     collected: Mapping[str, DatacenterCertificates | None],
     primary: str,
-    gaps: list[DatacenterFinding],
+    gaps: list[FindingRow],
     now: datetime,
 ) -> CertificatesReport:
     """Joins the datacenters. A certificate that is used in several places gets one row."""
@@ -180,8 +181,15 @@ def _rotation(
     return RootRotation(name, root, follows, len(leaves), len(renewed), done)
 
 
-def _remedy(found: held.HeldCertificate) -> str:
-    return sentence(held.expiry_cause(found.kind, found.issuer).found().advice)
+def _problem(row: Expiring) -> FindingRow:
+    cause = held.expiry_cause(row.kind, row.issuer)
+    reason = f"{row.name} is valid from {row.valid_from:%F %R} to {row.valid_until:%F %R} UTC."
+    remedy = cause.remedy_for()
+    if row.status == "not-yet-valid":
+        remedy = investigate("compare the clocks") + provided("they are right", remedy)
+    severity = None if row.status == "ends-soon" else Severity.CRITICAL
+    finding = cause.found(reason, remedy=remedy, severity=severity)
+    return replace(FindingRow.of(finding), kind=row.kind, name=row.name)
 
 
 class _Table:
@@ -230,10 +238,10 @@ class _Table:
             row.status = "ok"
             if watch.Certificate("", found.name, begins, ends).ends_soon(self._now):
                 row.status = "expired" if ends <= self._now else "ends-soon"
-                row.remedy = _remedy(found)
+                row.problem = _problem(row)
             elif self._now < begins and found.kind != held.TOKEN:
                 row.status = "not-yet-valid"
-                row.remedy = f"Compare the clocks. {_remedy(found)}"
+                row.problem = _problem(row)
         return row
 
     def rows(self) -> list[Expiring]:

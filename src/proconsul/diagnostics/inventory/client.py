@@ -7,10 +7,11 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
+from msgspec.structs import replace
+
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.diagnosis.causes import requests, routes
-from proconsul.domain.diagnosis.findings import Cause
+from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
@@ -45,7 +46,7 @@ class InventoryClient:
     def __init__(self, rpc: RpcCaller, token: str) -> None:
         self._rpc = rpc
         self._token = token
-        self.gaps: list[DatacenterFinding] = []
+        self.gaps: list[FindingRow] = []
         self.leaderless: set[str] = set()
         """The datacenters that have answered a ping, but have no leader."""
         self.branches: frozenset[str] = frozenset()
@@ -121,14 +122,13 @@ class InventoryClient:
             await self.optional("token's permissions", methods.ACL_AUTHORIZE, request) or ()
         ):
             if not permission.allow:
-                self.note_missing_rule(
-                    datacenter, f'{permission.resource}_prefix "" {{ policy = "read" }}'
-                )
+                rule = f'{permission.resource}_prefix "" {{ policy = "read" }}'
+                self.note_missing_rule(datacenter, rule, permission.resource)
 
-    def note_missing_rule(self, datacenter: str, rule: str) -> None:
-        """Adds a gap for a rule that the token does not have."""
+    def note_missing_rule(self, datacenter: str, rule: str, resource: str = "") -> None:
+        """Adds a gap for a rule that the token does not have. `resource` becomes its kind."""
         finding = requests.LISTING_FILTERED.found(datacenter=datacenter, values={"rule": rule})
-        self.gaps.append(DatacenterFinding.of(finding))
+        self.gaps.append(replace(FindingRow.of(finding), kind=resource))
 
     async def everywhere(
         self, collect: Callable[[str], Coroutine[Any, Any, T]], skipped: str = ""
@@ -146,7 +146,7 @@ class InventoryClient:
                 self._note_failure(datacenter, "The servers did not answer", error)
                 return None
             self.offline.add(datacenter)
-            self.gaps.append(DatacenterFinding.of(routes.OFFLINE.found(datacenter=datacenter)))
+            self.gaps.append(FindingRow.of(routes.OFFLINE.found(datacenter=datacenter)))
             return None
 
         self.names = await self.datacenters()
@@ -182,4 +182,4 @@ class InventoryClient:
 
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
         finding = cause_of(error).found(f"{what}: {str(error) or 'timeout'}", datacenter=datacenter)
-        self.gaps.append(DatacenterFinding.of(finding))
+        self.gaps.append(FindingRow.of(finding))

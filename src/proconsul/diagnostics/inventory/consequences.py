@@ -6,11 +6,10 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.links import ChangedLink
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import losses
-from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.remedies import Remedy, investigate
 from proconsul.domain.federation.states import exposed
@@ -49,7 +48,7 @@ def changed_quorum(datacenter: DatacenterFacts, now: Situation, then: Situation)
 
 def consequences(
     inventory: Inventory, now: Situation, then: Situation, links: Sequence[ChangedLink]
-) -> list[DatacenterFinding]:
+) -> list[FindingRow]:
     """Returns the consequences for the datacenters that remain, root causes first."""
     found = [
         _consequence(datacenter, cause)
@@ -57,7 +56,7 @@ def consequences(
         if datacenter.name not in then.loss.datacenters
         for cause in (*_causes(inventory, datacenter, now, then), *_of_links(datacenter, links))
     ]
-    return [DatacenterFinding.of(ranked.finding) for ranked in root_causes_first(found)]
+    return [FindingRow.of(ranked.finding) for ranked in root_causes_first(found)]
 
 
 def _of_links(here: DatacenterFacts, links: Sequence[ChangedLink]) -> list[Cause]:

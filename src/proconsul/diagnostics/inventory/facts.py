@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.federation.roles import Roles
@@ -142,7 +142,7 @@ class Inventory:
     primary: str
     authorizer: Authorizer
     default_allows: bool
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
     budget_s: float = math.inf
     """The CPU time for a report. Its cost is the product of callers, targets and instances."""
     _started_s: float | None = None

@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.diagnostics.inventory.situation import Loss, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONSUL_SERVICE
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.util.gocase import go_lower
 
 Links = Collection[tuple[str, str]]
@@ -39,7 +39,7 @@ class CutCall(GoStruct, frozen=True, order=True):
 class Impact(GoStruct, frozen=True):
     services: list[CutService]
     calls: list[CutCall]
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
 
 
 def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence[str]]) -> Impact:

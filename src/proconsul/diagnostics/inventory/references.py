@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLRole, ACLTokenListStub
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.removal import Removal
 from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_RESOLVER,
@@ -35,7 +35,7 @@ class RemovalReport(Removal, frozen=True):
     """The response of `federation remove`: what was removed, and what still refers to the datacenter."""
 
     references: Sequence[Reference] = ()
-    gaps: Sequence[DatacenterFinding] = ()
+    gaps: Sequence[FindingRow] = ()
 
 
 async def references_to(client: InventoryClient, target: str) -> list[Reference]:

@@ -9,9 +9,9 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
@@ -94,7 +94,7 @@ class Routes:
     def __init__(self, inventory: Inventory) -> None:
         self._inventory = inventory
         self._templates: dict[tuple[str, str], CompiledTemplate] = {}
-        self.gaps: list[DatacenterFinding] = []
+        self.gaps: list[FindingRow] = []
 
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars, ingress and API gateways. Equal upstreams share one."""
@@ -194,7 +194,7 @@ class Routes:
             if len(self.gaps) < GAPS_MAX:
                 reason = f"The route to {wanted.name} is unknown: {error}"
                 finding = requests.ROUTE_UNKNOWN.found(reason, datacenter=origin.name)
-                self.gaps.append(DatacenterFinding.of(finding))
+                self.gaps.append(FindingRow.of(finding))
             return route
 
     def _by_query(self, origin: DatacenterFacts, route: CallRoute) -> CallRoute:

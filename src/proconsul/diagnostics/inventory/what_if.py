@@ -14,10 +14,11 @@ from proconsul.diagnostics.inventory.consequences import Quorum, changed_quorum,
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.links import ChangedLink, changed_links
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
+from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
@@ -60,10 +61,10 @@ class ChangedService(GoStruct, frozen=True):
 class Prediction(GoStruct, frozen=True):
     verdict: str
     quorums: list[Quorum]
-    consequences: list[DatacenterFinding]
+    consequences: list[FindingRow]
     services: list[ChangedService]
     routes: list[ChangedRoute]
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
     links: list[ChangedLink] | UnsetType = UNSET
 
 
@@ -86,7 +87,7 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
     if NOWHERE in worst or loses_quorum or not remaining:
         verdict = "outage"
-    elif UNKNOWN in worst or not all(gap.is_absence for gap in gaps):
+    elif UNKNOWN in worst or not all(is_absence(gap) for gap in gaps):
         verdict = UNKNOWN
     else:
         verdict = "degraded" if worst or quorums or effects else "unaffected"

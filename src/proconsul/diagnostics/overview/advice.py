@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.findings import State
-from proconsul.diagnostics.overview.server_rows import Advice, Overview, ServerRow
+from proconsul.diagnostics.overview.server_rows import Overview, ServerRow
 from proconsul.domain.catalog.kubernetes import is_chart_node
-from proconsul.domain.diagnosis.catalog import received_remedy
+from proconsul.domain.diagnosis.catalog import received_finding, received_remedy
 from proconsul.domain.diagnosis.causes import routes, servers, snapshots, storage
-from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity, sentence
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.remedies import (
     Action,
@@ -27,7 +27,7 @@ UNAPPLIED_MAX = 1000
 SNAPSHOT_GRACE_S = 60
 
 
-def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[Advice]:
+def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[FindingRow]:
     """Returns all advice, root causes first. `reported` has the servers' own findings."""
     found = [finding for row in overview.servers for finding in _about_server(overview, row)]
     found = [*_about_quorum(overview), *found, *_about_snapshots(overview)]
@@ -40,7 +40,7 @@ def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[Advice]:
     if len(versions := {server.version for server in overview.servers} - {""}) > 1:
         reason = f"The servers run different versions: {', '.join(sorted(versions))}."
         found.append(servers.VERSIONS_DIFFER.found(reason))
-    return [Advice.of(ranked.finding) for ranked in root_causes_first(found)]
+    return [FindingRow.of(ranked.finding) for ranked in root_causes_first(found)]
 
 
 def _about_quorum(overview: Overview) -> Iterator[Finding]:
@@ -96,7 +96,7 @@ def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
         reason = f"Autopilot finds that {node} does not keep up with the leader."
         yield servers.SERVER_BEHIND.found(reason, node=node)
     elif server.state is State.DEGRADED and server.problem:  # The leader still reaches it.
-        yield replace(server.problem.finding(), node=node, severity=Severity.WARNING)
+        yield replace(received_finding(server.problem), node=node, severity=Severity.WARNING)
     elif server.voter and server.read_replica:
         yield servers.REPLICA_VOTES.found(f"The read replica {node} still has a vote.", node=node)
     elif not (server.voter or server.read_replica):

@@ -11,13 +11,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import field
+from msgspec.structs import replace
 
 from proconsul.diagnostics.overview import matrix_rows as rows
-from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
+from proconsul.diagnostics.overview.findings import Freshness, State, problem_of, worst
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
 from proconsul.federation.status.reports import HEALTH, Probe
@@ -43,7 +44,7 @@ class RootCause(ReportRecord, frozen=True):
     id: str = field(name="ID")
     title: str
     state: State
-    problem: Problem
+    problem: FindingRow
     symptoms: list[str]
     links: list[str]
 
@@ -53,7 +54,7 @@ class _Symptom(NamedTuple):
     kind: str
     label: str
     state: State
-    problem: Problem
+    problem: FindingRow
     node: str = ""
     link: str = ""
 
@@ -87,7 +88,7 @@ def root_causes(
     faults = _name_faults(ranked, reported)
     # A gateway's row may have the problem of a health check, whose fault has only now been named.
     checks = {
-        Problem.of(row): faults[found] for found, row in reported.items() if row.part == HEALTH
+        problem_of(row): faults[found] for found, row in reported.items() if row.part == HEALTH
     }
     symptoms = [row._replace(fault=checks.get(row.problem, row.fault)) for row in symptoms]
     symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
@@ -165,9 +166,9 @@ def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
     finding = ranked.finding
     if ranked.root and probe.part == HEALTH:
         label = f"{finding.cause.code} in {finding.datacenter}"
-        return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=Problem.of(probe))
+        return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=problem_of(probe))
     return _Symptom(
-        fault, _OWN_FINDING, "", state=State.of(finding.severity), problem=Problem.of(probe)
+        fault, _OWN_FINDING, "", state=State.of(finding.severity), problem=problem_of(probe)
     )
 
 
@@ -292,10 +293,11 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
     labels = dict.fromkeys(symptom.label for symptom in symptoms if symptom.label)
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
-    return RootCause(fault, title, state, _most_precise(own), list(labels), links)
+    problem = replace(_most_precise(own), severity=state.severity)
+    return RootCause(fault, title, state, problem, list(labels), links)
 
 
-def _most_precise(symptoms: Sequence[_Symptom]) -> Problem:
+def _most_precise(symptoms: Sequence[_Symptom]) -> FindingRow:
     """Returns the first problem, unless it suspects a gateway that our own probes reach from inside."""
     first = symptoms[0].problem
     if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:

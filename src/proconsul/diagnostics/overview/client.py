@@ -8,11 +8,10 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.diagnostics.overview.findings import Problem
 from proconsul.domain import errors
 from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
@@ -38,7 +37,7 @@ class ProbeResult(Generic[T]):
     """A response, or the problem that came instead."""
 
     value: T | None = None
-    problem: Problem | None = None
+    problem: FindingRow | None = None
 
     @property
     def cause(self) -> str:
@@ -149,7 +148,7 @@ class ProbeClient:
             reason = f"The report of {asked} cannot be read: {error}"
             remedy = investigate("run the same version of proconsul there and on this agent")
             finding = requests.CANNOT_PROBE.found(reason, remedy=remedy)
-            return ProbeResult(problem=Problem.from_finding(finding))
+            return ProbeResult(problem=FindingRow.of(finding))
 
     async def _call(
         self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
@@ -162,7 +161,7 @@ class ProbeClient:
             datacenter = getattr(request, "datacenter", "") or self.home
             cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
             finding = _diagnose(asked, cause, self.home, datacenter)
-            return ProbeResult(problem=Problem.from_finding(finding))
+            return ProbeResult(problem=FindingRow.of(finding))
 
 
 def leader_of(peers: list[RaftServer]) -> str:

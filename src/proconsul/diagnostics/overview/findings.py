@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Self
 
-from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.causes import requests, routes
-from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
-from proconsul.domain.federation.remedies import remedy_text
+from proconsul.domain.diagnosis.findings import FindingRow, Severity, sentence
 from proconsul.federation.status.reports import HEALTH, Probe
 from proconsul.rpc.dialer import DialStage
 
@@ -51,56 +49,31 @@ class Freshness(StrEnum):
     DENIED = "denied"
     LIMITED = "limited"
 
-
-class Problem(ReportRecord, frozen=True):
-    """The view of a finding in the matrix and in other overviews."""
-
-    cause: str
-    reason: str
-    remedy: str = ""
-    hop: str = ""
-    part: str = ""
-    suspects: tuple[str, ...] = ()
-    fault: str = ""
-
     @classmethod
-    def from_finding(cls, finding: Finding) -> Self:
-        """Returns the view. The reason keeps its case, because it may begin with a name."""
-        return cls(finding.cause.code, finding.reason, sentence(finding.advice))
+    def after(cls, problem: FindingRow) -> Freshness:
+        """Returns the view of a datacenter that gave this problem instead of its report."""
+        return {
+            requests.DENIED.code: cls.DENIED,
+            routes.OFFLINE.code: cls.OFFLINE,
+            requests.CANNOT_PROBE.code: cls.LIMITED,
+        }.get(problem.cause, cls.UNREACHABLE)
 
-    @classmethod
-    def of(cls, probe: Probe) -> Self:
-        """Returns the problem of a probe that has failed, in whole sentences."""
-        remedy = probe.remedy or remedy_text(routes.ASK_BOTH_ENDS)
-        reason = probe.reason
-        # Errors of the network may begin with a name or an address, which must keep its case.
-        if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
-            lead = "The check finds" if probe.part == HEALTH else "The connection fails"
-            reason = f"{lead}: {reason}"
-        return cls(
-            cause=probe.cause,
-            reason=sentence(reason),
-            remedy=sentence(remedy),
-            hop=probe.hop,
-            part=probe.part,
-            suspects=probe.suspects,
-            fault=probe.fault,
-        )
 
-    def finding(self, datacenter: str = "") -> Finding:
-        """Returns the finding of which this is a view, with the severity of its cause."""
-        remedy = received_remedy(self.remedy.removesuffix("."))
-        return cause_named(self.cause).found(self.reason, datacenter=datacenter, remedy=remedy)
-
-    @property
-    def view(self) -> Freshness:
-        """The view of a datacenter that gave this problem instead of its report."""
-        if self.cause == requests.DENIED.code:
-            return Freshness.DENIED
-        if self.cause == routes.OFFLINE.code:
-            return Freshness.OFFLINE
-        is_limited = self.cause == requests.CANNOT_PROBE.code
-        return Freshness.LIMITED if is_limited else Freshness.UNREACHABLE
+def problem_of(probe: Probe) -> FindingRow:
+    """Returns the finding of a probe that has failed, with its reason as a whole sentence."""
+    reason = probe.reason
+    # Errors of the network may begin with a name or an address, which must keep its case.
+    if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
+        lead = "The check finds" if probe.part == HEALTH else "The connection fails"
+        reason = f"{lead}: {reason}"
+    return replace(
+        FindingRow.of(probe.finding(probe.datacenter)),
+        reason=sentence(reason),
+        hop=probe.hop,
+        part=probe.part,
+        suspects=probe.suspects,
+        fault=probe.fault,
+    )
 
 
 def worst(states: Iterable[State]) -> State:

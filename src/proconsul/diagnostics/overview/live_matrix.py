@@ -14,9 +14,10 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.findings import Freshness, Problem
+from proconsul.diagnostics.overview.findings import Freshness
 from proconsul.diagnostics.overview.matrix import PENDING, Matrix, Observation, compose
 from proconsul.domain.diagnosis.causes import requests
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.history import within_limits
 from proconsul.domain.federation.remedies import look_there
 from proconsul.federation.status.coverage import Coverage, report_timeout_s
@@ -152,9 +153,7 @@ class LiveMatrix:
                 f"A branch gets no reports of {name}.", remedy=look_there(name)
             )
             if name in self._observations:
-                self._observations[name] = Observation(
-                    Freshness.LIMITED, Problem.from_finding(finding)
-                )
+                self._observations[name] = Observation(Freshness.LIMITED, FindingRow.of(finding))
             return
         if not is_own:
             # The slot returns after a fixed time, so that a silent datacenter delays no other.
@@ -167,7 +166,7 @@ class LiveMatrix:
         probe_report = await self._client.best_probe_report(name, peers, coverage, timeout_s)
         if name not in self._observations:
             return
-        view = probe_report.problem.view if probe_report.problem else Freshness.LIVE
+        view = Freshness.after(probe_report.problem) if probe_report.problem else Freshness.LIVE
         if view is Freshness.UNREACHABLE:
             observation = replace(self._observations[name], view=view, problem=probe_report.problem)
         elif view is Freshness.DENIED:

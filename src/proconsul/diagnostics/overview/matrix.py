@@ -16,13 +16,13 @@ from proconsul.diagnostics.overview.causes import RootCause, root_causes
 from proconsul.diagnostics.overview.client import leader_of
 from proconsul.diagnostics.overview.findings import (
     Freshness,
-    Problem,
     State,
+    problem_of,
     worst,
 )
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.topology import Topology
@@ -36,14 +36,14 @@ from proconsul.util.defaults import STATUS_CONCURRENCY
 
 OVERDUE_S = 5.0
 """If the route is cut, an older report counts as outdated, even before the next request has failed."""
-PENDING = Problem.from_finding(requests.PENDING.found())
+PENDING = FindingRow.of(requests.PENDING.found())
 
 
 class Observation(Struct, frozen=True):
     """The latest data about one datacenter. `problem` is None exactly if the view is live."""
 
     view: Freshness = Freshness.PENDING
-    problem: Problem | None = PENDING
+    problem: FindingRow | None = PENDING
     probe_report: ProbeReport | None = None
     peers: list[RaftServer] = []
     seen_at: float = 0.0
@@ -93,7 +93,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     own = observations[home]
     outside = own if own.view is Freshness.LIVE else Observation()
     status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
-    away = {row.datacenter: Problem.of(row) for row in status.datacenters if row.offline}
+    away = {row.datacenter: problem_of(row) for row in status.datacenters if row.offline}
     datacenters = []
     links = []
     hashes = []
@@ -110,7 +110,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
             )
         elif name != home and is_overdue and probe and probe.is_cut:
             observation = replace(
-                observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
+                observation, view=Freshness.UNREACHABLE, problem=problem_of(probe)
             )
         datacenter = _datacenter(name, observation, outside, now)
         outgoing = [
@@ -172,7 +172,7 @@ def _link_of_branch(link: rows.Link, outside: Observation) -> rows.Link:
     )
 
 
-def _link(source: str, to: str, observation: Observation, absence: Problem | None) -> rows.Link:
+def _link(source: str, to: str, observation: Observation, absence: FindingRow | None) -> rows.Link:
     if absence:
         return rows.Link(State.OFFLINE, absence, source, to)
     probe = observation.towards(to)
@@ -185,11 +185,11 @@ def _link(source: str, to: str, observation: Observation, absence: Problem | Non
     return rows.Link(*rows.evaluate_link(probe), source, to, round_trip_ms, via=probe.via or UNSET)
 
 
-def not_known(source: str, to: str) -> Problem:
+def not_known(source: str, to: str) -> FindingRow:
     """Returns the problem of a datacenter that is missing in the probe report of `source`."""
     reason = f"{source} knows no datacenter {to}."
     remedy = investigate(f"look at `proconsul members -wan` in {source}, and at its replication")
-    problem = Problem.from_finding(requests.NO_SUCH_DATACENTER.found(reason, remedy=remedy))
+    problem = FindingRow.of(requests.NO_SUCH_DATACENTER.found(reason, remedy=remedy))
     return replace(problem, hop=DialStage.UNKNOWN_DATACENTER.value)
 
 
@@ -269,7 +269,7 @@ def _evaluate(
         return State.OFFLINE, observation.problem
     if probe and not probe.reachable:
         is_near = probe.reach is ProbeReach.FIRST_GATEWAY
-        return State.UNKNOWN if is_near else State.FAILS, Problem.of(probe)
+        return State.UNKNOWN if is_near else State.FAILS, problem_of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
     if observation.view is Freshness.LIVE and observation.probe_report:
@@ -278,9 +278,9 @@ def _evaluate(
             if row is not probe and row.datacenter in status.branches:
                 continue  # Only that branch claims that it cannot reach this datacenter.
             if own := [fault for fault in row.problems if fault.inbound or row is probe]:
-                return State.DEGRADED, Problem.of(own[0])
+                return State.DEGRADED, problem_of(own[0])
     if outside and outside.findings:
-        return State.DEGRADED, Problem.of(outside.findings[0])
+        return State.DEGRADED, problem_of(outside.findings[0])
     if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
         return rows.WORKS
     is_lost = observation.view is Freshness.UNREACHABLE and probe is None

@@ -7,15 +7,16 @@ from collections.abc import Sequence
 from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
-from proconsul.diagnostics.overview.findings import Freshness, Problem, State
+from proconsul.diagnostics.overview.findings import Freshness, State, problem_of
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
 from proconsul.server.replication.replicator import diagnose_replication, token_hint
 
-Evaluation = tuple[State, Problem | None]
+Evaluation = tuple[State, FindingRow | None]
 WORKS: Evaluation = (State.WORKS, None)
 
 
@@ -23,7 +24,7 @@ class MatrixRow(ReportRecord, frozen=True):
     """`problem` is None exactly if the state is `works`."""
 
     state: State
-    problem: Problem | None
+    problem: FindingRow | None
 
 
 class MatrixServer(MatrixRow, frozen=True):
@@ -80,14 +81,14 @@ def round_trip_ms(probe: DatacenterProbe) -> float | None:
 def evaluate_link(probe: DatacenterProbe) -> Evaluation:
     """Evaluates the route from one datacenter to another."""
     if probe.offline:
-        return State.OFFLINE, Problem.of(probe)
+        return State.OFFLINE, problem_of(probe)
     if faults := probe.outbound_faults():
-        return State.FAILS, Problem.of(faults[0])
+        return State.FAILS, problem_of(faults[0])
     if probe.detour:
-        return State.DEGRADED, Problem.of(probe.detour)
+        return State.DEGRADED, problem_of(probe.detour)
     for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
         if not part.reachable:
-            return State.DEGRADED, Problem.of(part)
+            return State.DEGRADED, problem_of(part)
     return WORKS
 
 
@@ -96,7 +97,7 @@ def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[M
     rows = []
     for server in sorted(probe.servers, key=lambda server: server.node):
         state = State.FAILS if from_inside or server.reach is ProbeReach.SERVER else State.UNKNOWN
-        evaluation = WORKS if server.reachable else (state, Problem.of(server))
+        evaluation = WORKS if server.reachable else (state, problem_of(server))
         rows.append(MatrixServer(*evaluation, server.node, server.address, server.node == leader))
     return rows
 
@@ -106,7 +107,7 @@ def own_gateways(
 ) -> list[MatrixGateway]:
     """Evaluates gateways by the probes of their own datacenter, which notice a failure before the checks
     do."""
-    failed = {row.address: Problem.of(row) for row in probe.local_gateways() if not row.reachable}
+    failed = {row.address: problem_of(row) for row in probe.local_gateways() if not row.reachable}
     rows = [
         gateway_row(gateway, (State.FAILS, failed[gateway.address]))
         if gateway.address in failed
@@ -126,7 +127,7 @@ def far_gateways(
     if not probe.is_cut or probe.reach is ProbeReach.SERVER:
         return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
     are_gone = probe.cause in (routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code)
-    evaluation = (State.FAILS if are_gone else State.UNKNOWN, Problem.of(probe))
+    evaluation = (State.FAILS if are_gone else State.UNKNOWN, problem_of(probe))
     last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
     return [gateway_row(gateway, evaluation) for gateway in registered or last]
 
@@ -137,9 +138,9 @@ def _checked(gateway: RegisteredGateway, probe: DatacenterProbe) -> Evaluation:
     for warning in probe.warnings:
         finding = warning.finding(probe.datacenter)
         if finding.cause in maintenance.PLANNED and finding.node == gateway.node:
-            return State.FAILS, Problem.of(warning)
+            return State.FAILS, problem_of(warning)
     reason = f"A check of the gateway on {gateway.node} is critical. {gateway.failing_check}"
-    return State.FAILS, Problem.from_finding(health.GATEWAY_UNHEALTHY.found(reason))
+    return State.FAILS, FindingRow.of(health.GATEWAY_UNHEALTHY.found(reason))
 
 
 def gateway_row(gateway: RegisteredGateway, evaluation: Evaluation) -> MatrixGateway:
@@ -156,12 +157,12 @@ def replication(
     known = (replica.kind, replica.index, replica.last_success)
     error = replica.last_error
     if not replica.running:
-        problem = Problem.from_finding(NOT_LEADER.found())
+        problem = FindingRow.of(NOT_LEADER.found())
         return MatrixReplication(State.UNKNOWN, problem, *known)
     if to_primary is not None and to_primary.is_cut:
-        return MatrixReplication(State.FAILS, Problem.of(to_primary), *known)
+        return MatrixReplication(State.FAILS, problem_of(to_primary), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
         finding = replace(diagnose_replication(error, datacenter), reason=reason)
-        return MatrixReplication(State.FAILS, Problem.from_finding(finding), *known)
+        return MatrixReplication(State.FAILS, FindingRow.of(finding), *known)
     return MatrixReplication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)

@@ -7,47 +7,14 @@ from typing import Self
 
 from msgspec import field
 
-from proconsul.diagnostics.overview.findings import Freshness, Problem, State
+from proconsul.diagnostics.overview.findings import Freshness, State
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
-from proconsul.domain.diagnosis.findings import Finding, Severity, sentence
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.federation.status.reports import Disk, MetricSeries, RaftProgress
 from proconsul.util.clock import rfc3339
-
-
-class Advice(ReportRecord, frozen=True):
-    """The view of a finding about the servers."""
-
-    severity: Severity
-    cause: str
-    reason: str
-    remedy: str
-    node: str = ""
-
-    @classmethod
-    def of(cls, finding: Finding) -> Self:
-        """Returns the view. Older commands cannot decode the severity `unknown`, so it becomes `critical`."""
-        return cls(
-            severity=Severity.CRITICAL if finding.severity.is_fault else finding.severity,
-            cause=finding.cause.code,
-            reason=finding.reason,
-            remedy=sentence(finding.advice),
-            node=finding.node,
-        )
-
-    def finding(self, datacenter: str = "") -> Finding:
-        """Returns the finding of which this is a view."""
-        remedy = received_remedy(self.remedy.removesuffix("."))
-        return cause_named(self.cause).found(
-            self.reason,
-            datacenter=datacenter,
-            node=self.node,
-            remedy=remedy,
-            severity=self.severity,
-        )
 
 
 class HealthRow(ReportRecord, frozen=True):
@@ -102,7 +69,7 @@ class ServerRow(ReportRecord, frozen=True):
     raft: RaftProgress | None = None
     disk: Disk | None = None
     metrics: Sequence[MetricSeries] = ()
-    problem: Problem | None = None
+    problem: FindingRow | None = None
     snapshots: SnapshotsReport | None = None
     read_replica: bool = False
 
@@ -118,7 +85,7 @@ class Overview(ReportRecord, frozen=True):
     quorum: int = 0
     failure_tolerance: int | None = None
     autopilot: AutopilotRow | None = None
-    advice: Sequence[Advice] = ()
+    advice: Sequence[FindingRow] = ()
     servers: Sequence[ServerRow] = ()
     snapshots: SnapshotsReport | None = None
     """The leader's report, or else that of another server."""

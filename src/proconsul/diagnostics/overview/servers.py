@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.advice import advise
 from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult, leader_of
-from proconsul.diagnostics.overview.findings import Freshness, Problem, State, worst
+from proconsul.diagnostics.overview.findings import Freshness, State, worst
 from proconsul.diagnostics.overview.server_rows import (
-    Advice,
     AutopilotRow,
     HealthRow,
     Overview,
     ServerRow,
 )
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
@@ -57,7 +57,7 @@ class ServerOverviews:
         snapshots = next((row.snapshots for row in rows if row.snapshots), None)
         overview = replace(overview, snapshots=snapshots)
         advice = advise(overview, [*findings, *reported])
-        state = worst(State.of(item.severity) for item in advice)
+        state = worst(State.of(item.severity) for item in advice if item.severity)
         overview = replace(overview, state=state, advice=advice)
         self._last[datacenter] = self._wall(), overview
         return overview
@@ -92,16 +92,16 @@ class ServerOverviews:
         )
         return overview, [row for own in details if own.value for row in own.value.findings]
 
-    def _last_known(self, datacenter: str, problem: Problem) -> Overview:
-        if problem.view is Freshness.DENIED:
+    def _last_known(self, datacenter: str, problem: FindingRow) -> Overview:
+        if Freshness.after(problem) is Freshness.DENIED:
             self._last.pop(datacenter, None)
         seen_at, last = self._last.get(datacenter, (0.0, Overview(datacenter)))
         return replace(
             last,
             state=State.UNKNOWN,
-            view=problem.view,
+            view=Freshness.after(problem),
             age_seconds=max(0, int(self._wall() - seen_at)) if seen_at else None,
-            advice=[Advice.of(problem.finding())],
+            advice=[problem],
             servers=[replace(server, state=State.UNKNOWN) for server in last.servers],
         )
 
@@ -139,8 +139,10 @@ def _server(
     return row
 
 
-def _state(health: ServerHealth | None, problem: Problem | None) -> State:
-    if problem and problem.view is Freshness.UNREACHABLE:  # but the leader may still reach it
+def _state(health: ServerHealth | None, problem: FindingRow | None) -> State:
+    if (
+        problem and Freshness.after(problem) is Freshness.UNREACHABLE
+    ):  # but the leader may still reach it
         return State.DEGRADED if health and health.healthy else State.FAILS
     if health is None:
         return State.UNKNOWN if problem else State.WORKS

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
 from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult
-from proconsul.diagnostics.overview.findings import Freshness, Problem
+from proconsul.diagnostics.overview.findings import Freshness
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import requests, routes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation import history as h
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
@@ -25,7 +26,7 @@ class TimelineSource(ReportRecord, frozen=True):
 
     name: str
     view: Freshness
-    problem: Problem | None
+    problem: FindingRow | None
     last_seen: str | None
     servers: list[str]
 
@@ -59,7 +60,7 @@ async def collect(client: ProbeClient) -> Timeline:
             result = await _histories(client, name)
             if result.cause != requests.SILENT.code or name not in known.often_offline:
                 return result
-        return ProbeResult(problem=Problem.from_finding(routes.OFFLINE.found(datacenter=name)))
+        return ProbeResult(problem=FindingRow.of(routes.OFFLINE.found(datacenter=name)))
 
     others = await run_concurrently("timeline", map(fetch, names))
     results = {client.home: own, **dict(zip(names, others, strict=True))}
@@ -88,7 +89,7 @@ def _compose(
         changes += (
             change for change in found if change.datacenter == name and change.kind != h.PRIMARY
         )
-        view = result.problem.view if result.problem else Freshness.LIVE
+        view = Freshness.after(result.problem) if result.problem else Freshness.LIVE
         last_seen = max((history.last_seen.get(name, 0.0) for history in own), default=0.0)
         nodes = sorted(history.node for history in result.value or ())
         sources.append(TimelineSource(name, view, result.problem, rfc3339(last_seen), nodes))

@@ -10,8 +10,10 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.report import Hop
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.findings import problem_of
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.federation.status.reports import Probe
 from proconsul.rpc import dialer
 from proconsul.util.address import is_ip
@@ -37,9 +39,9 @@ _BEFORE_ANY_ANSWER = {
 """With these causes, a handshake that timed out does not prove that the gateways have routed its name."""
 
 
-def failed(hop: Hop, problem: Problem) -> Hop:
+def failed(hop: Hop, problem: FindingRow) -> Hop:
     """Returns the hop with this problem as its failure."""
-    return replace(hop, suspects=problem.suspects).fails(problem.finding())
+    return replace(hop, suspects=problem.suspects).fails(received_finding(problem))
 
 
 def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[Hop]:
@@ -56,8 +58,8 @@ def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[H
             last = Hop("remote-gateway", there) if is_gone else hop
             if probe.cause == routes.RELAY_UNREACHABLE.code:
                 last = Hop("relay", here)
-            return [*hops[:position], failed(last, Problem.of(probe))]
-    return [failed(Hop("route", here), Problem.of(probe))]
+            return [*hops[:position], failed(last, problem_of(probe))]
+    return [failed(Hop("route", here), problem_of(probe))]
 
 
 def _passed(probe: Probe, gateway: str, here: str, there: str) -> Iterator[Hop]:

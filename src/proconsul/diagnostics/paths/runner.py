@@ -15,11 +15,13 @@ from proconsul.diagnostics.explanation.peers import imported_instances_hop
 from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix import not_known
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.hops import connection_hops, failed
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import callers, requests, routes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.federation.remedies import investigate
@@ -139,9 +141,9 @@ class PathTest:
         servers = [server for server in probe.servers if node in {"", server.node}]
         if not servers:
             reason = f"the servers of {here} know no such server in {there}"
-            problem = Problem.from_finding(requests.NO_SUCH_SERVER.found(reason))
+            problem = FindingRow.of(requests.NO_SUCH_SERVER.found(reason))
             if not probe.servers and not probe.reachable:
-                problem = Problem.of(probe)
+                problem = problem_of(probe)
             return [_path(there, [source, failed(Hop("route", here), problem)])]
         last = (
             [await self._accepted(probe, from_branch=from_branch)]
@@ -168,11 +170,11 @@ class PathTest:
         there = probe.datacenter
         hop = Hop("rights", there)
         if probe.cause == routes.ACL.code:
-            return failed(hop, Problem.of(probe))
+            return failed(hop, problem_of(probe))
         if probe.cause == routes.NO_LEADER.code and not self._to.server:
-            return failed(Hop("leader", there), Problem.of(probe))
+            return failed(Hop("leader", there), problem_of(probe))
         if not self._to.server and (faults := probe.outbound_faults()):
-            return failed(Hop("federation", there), Problem.of(faults[0]))
+            return failed(Hop("federation", there), problem_of(faults[0]))
         if from_branch:
             return hop.works(
                 f"{there} accepts the branch by its certificate, and ignores its tokens."
@@ -181,9 +183,9 @@ class PathTest:
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")
         if problem.cause != requests.DENIED.code:
-            return hop.unknown(problem.finding())
+            return hop.unknown(received_finding(problem))
         conclude = hop.fails if is_error(problem.reason, AclNotFoundError) else hop.depends
-        return conclude(problem.finding())
+        return conclude(received_finding(problem))
 
 
 def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
@@ -196,10 +198,10 @@ def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
     return next(same, peer.address) if peer.alpn else ""
 
 
-def _unknown_hop(hop: Hop, problem: Problem) -> Hop:
+def _unknown_hop(hop: Hop, problem: FindingRow) -> Hop:
     if problem.cause in {requests.NO_SUCH_SERVER.code, requests.NO_SUCH_DATACENTER.code}:
         return failed(hop, problem)
-    finding = problem.finding()
+    finding = received_finding(problem)
     if finding.cause is requests.SILENT:
         note = f"test the opposite direction, or run this test on a server of {hop.datacenter}"
         finding = replace(finding, remedy=investigate(note))

@@ -7,10 +7,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.rows import DatacenterFinding
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import traffic
-from proconsul.domain.diagnosis.findings import declared_in
+from proconsul.domain.diagnosis.findings import FindingRow, declared_in
 from proconsul.domain.mesh.traffic import DatacenterTraffic, MeasuredCall, ProxySample, SampledProxy
 from proconsul.util.gocase import go_lower
 from proconsul.util.printable import plain_name
@@ -39,12 +38,12 @@ class TrafficReport(GoStruct, frozen=True):
     """The shortest time over which a datacenter has averaged, or 0 if nothing was measured."""
     calls: list[MeasuredCall]
     measured: list[MeasuredService]
-    gaps: list[DatacenterFinding]
+    gaps: list[FindingRow]
 
 
 def combine_traffic(
     datacenters: Mapping[str, DatacenterTraffic | None],
-    gaps: Sequence[DatacenterFinding],
+    gaps: Sequence[FindingRow],
     service: str,
     datacenter: str,
     *,
@@ -127,7 +126,7 @@ def _has_end(call: MeasuredCall, service: str, datacenter: str) -> bool:
     return any(service in ("", go_lower(name)) and datacenter in ("", at) for name, at in ends)
 
 
-def _gaps(datacenter: str, unread: Sequence[SampledProxy]) -> Iterator[DatacenterFinding]:
+def _gaps(datacenter: str, unread: Sequence[SampledProxy]) -> Iterator[FindingRow]:
     by_cause = defaultdict[str, list[str]](list)
     for proxy in unread:
         name = f"{proxy.service} on {proxy.node}" if proxy.node else proxy.service
@@ -137,4 +136,4 @@ def _gaps(datacenter: str, unread: Sequence[SampledProxy]) -> Iterator[Datacente
         shown = ", ".join(sorted(names)[:NAMES_MAX])
         more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
         reason = f"The calls of {shown}{more} are not counted. {cause.description}"
-        yield DatacenterFinding.of(cause.found(reason, datacenter=datacenter))
+        yield FindingRow.of(cause.found(reason, datacenter=datacenter))

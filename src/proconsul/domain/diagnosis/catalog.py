@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import lru_cache
 from types import ModuleType
 
@@ -26,7 +25,14 @@ from proconsul.domain.diagnosis.causes import (
     storage,
     traffic,
 )
-from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in
+from proconsul.domain.diagnosis.findings import (
+    Cause,
+    Component,
+    Finding,
+    FindingRow,
+    Severity,
+    declared_in,
+)
 from proconsul.domain.diagnosis.route_cause import RouteCause
 from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text
 
@@ -74,10 +80,20 @@ def route_cause_named(code: str) -> RouteCause:
 
 def received_remedy(text: str, steps: Remedy = ()) -> Remedy:
     """Returns the remedy of a received row. The text wins if this release words the steps differently."""
-    with suppress(LookupError):  # an unknown action, or other arguments
-        if remedy_text(steps) == text:
-            return steps
-    return investigate(text)
+    return steps if remedy_text(steps) == text else investigate(text)
+
+
+def received_finding(
+    row: FindingRow, datacenter: str = "", area: ModuleType | None = None
+) -> Finding:
+    """Returns the finding of a row, in `datacenter` if that is given. `area` resolves an ambiguous code."""
+    return cause_named(row.cause, area).found(
+        row.reason,
+        datacenter=datacenter or row.datacenter,
+        node=row.node,
+        remedy=received_remedy(row.remedy, row.steps),
+        severity=row.severity,
+    )
 
 
 def _stand_in(code: str) -> RouteCause:

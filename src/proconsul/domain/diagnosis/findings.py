@@ -1,6 +1,6 @@
 """A `Cause` declares something that can be wrong, and a `Finding` says where it was observed.
 
-Detection belongs to the features, and the rows of their JSON reports are views of findings.
+Detection belongs to the features, and their JSON reports show each finding as a `FindingRow`.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ import re
 import shlex
 from collections.abc import Mapping
 from enum import StrEnum
+from typing import Self
 
 from msgspec import Struct
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import Remedy, Step, remedy_text
 
 # These placeholders in a declared remedy stand for the place of the finding.
@@ -153,6 +155,60 @@ class Finding(Struct, frozen=True, kw_only=True):
     def advice(self) -> str:
         """The remedy as text for operators."""
         return remedy_text(self.remedy)
+
+
+class FindingRow(ReportRecord, frozen=True, kw_only=True):
+    """The JSON form of a finding in all reports. `catalog.received_finding` converts it back.
+
+    Probes and hops extend it, and have no `cause` if they work. A field that does not apply is empty.
+    """
+
+    hop: str = ""
+    """The step of a call at which it was noticed."""
+    datacenter: str = ""
+    node: str = ""
+    kind: str = ""
+    """With `name`, the subject: a `peer`, a `service`, a config entry or a kind of data."""
+    name: str = ""
+    part: str = ""
+    """A label for the part that is at fault."""
+    cause: str = ""
+    severity: Severity | None = None
+    """None if it works, and in the probes that servers exchange."""
+    reason: str = ""
+    remedy: str = ""
+    """The text of `steps`, without a capital letter or a final full stop."""
+    steps: Remedy = ()
+    suspects: tuple[str, ...] = ()
+    """The faults that the evidence leaves open, if the cause alone does not name one."""
+    fault: str = ""
+    """Findings with the same fault, such as `gateway/dc2`, have one cause."""
+
+    @staticmethod
+    def of(finding: Finding) -> FindingRow:
+        """Returns the row. The reason keeps its case, because it may begin with a name."""
+        return FindingRow(
+            datacenter=finding.datacenter,
+            node=finding.node,
+            kind="peer" if finding.peer else "service" if finding.service else "",
+            name=finding.peer or finding.service,
+            part=finding.cause.component.value,
+            cause=finding.cause.code,
+            severity=finding.severity,
+            reason=finding.reason,
+            remedy=finding.advice,
+            steps=finding.remedy,
+            fault=finding.fault,
+        )
+
+    @property
+    def advice(self) -> str:
+        """The remedy in whole sentences."""
+        return sentence(self.remedy)
+
+    def with_steps(self, steps: Remedy) -> Self:
+        """Returns the row with another remedy."""
+        return replace(self, steps=steps, remedy=remedy_text(steps))
 
 
 def declared_in(namespace: Mapping[str, object]) -> tuple[Cause, ...]:

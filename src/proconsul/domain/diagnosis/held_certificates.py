@@ -15,8 +15,7 @@ import msgspec
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.causes import certificates as causes
-from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.diagnosis.findings import Cause, FindingRow
 
 QUERY = "proconsul:certificates"
 PAGE_BYTES_MAX = 800
@@ -118,19 +117,8 @@ class CertificateRow(ReportRecord, frozen=True):
     subject: str
     valid_until: str
     ends_soon: bool
-    remedy: str
+    problem: FindingRow | None = None
 
     def has_expired(self, now_s: float) -> bool:
         """Returns True if it has ended by `now_s`, in Unix seconds."""
         return self.ends_soon and datetime.fromisoformat(self.valid_until).timestamp() <= now_s
-
-    def finding(self, datacenter: str, node: str, now_s: float) -> Finding:
-        """Returns the finding of a row that ends soon. The JSON does not say who renews the certificate."""
-        reason = f"the certificate of {self.use} ({self.subject}) ends at {self.valid_until}"
-        return causes.EXPIRES.found(
-            reason,
-            datacenter=datacenter,
-            node=node,
-            remedy=investigate(self.remedy),
-            severity=Severity.CRITICAL if self.has_expired(now_s) else None,
-        )

@@ -6,12 +6,14 @@ Servers and commands may differ in version, so the fields are plain strings on t
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import StrEnum
 from itertools import groupby
 
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator import quorum_recovery
@@ -38,6 +40,13 @@ OLD_DISKS = "its servers have disks from before the last rotation of the CA, and
 STILL_STRANDED = "it has such disks, and that rotation does not help"
 
 AT_CENTRE = "at the centre, "
+
+_SINGLE_COMMAND = re.compile(
+    r"(proconsul|systemctl|journalctl|timedatectl|kubectl|helm) "
+    r"([\w @%+=:,./-]|<[\w ]+>|'[^'\x00-\x1f]*')+",
+    re.ASCII,
+)
+"""Names come from registrations, so a line that could start a second program is not a command."""
 
 
 class Action(StrEnum):
@@ -133,7 +142,10 @@ _KUBERNETES_TEXTS: dict[str, str] = {
 
 
 class Step(ReportRecord, frozen=True):
-    """One action on `nodes`, or else on the `machines` of `datacenter`. An empty one is the primary."""
+    """One action on `nodes`, or else on the `machines` of `datacenter`. An empty one is the primary.
+
+    `where`, `what` and `commands` are derived whenever a step is made, copied or decoded.
+    """
 
     action: str
     datacenter: str = ""
@@ -148,25 +160,44 @@ class Step(ReportRecord, frozen=True):
     """The Kubernetes namespace if the step concerns pods."""
     peer: str = ""
     """Our name for the peer whose operator takes the step. It takes the place of `datacenter`."""
+    where: str = ""
+    """The machines, for people. It is empty if the step names no place."""
+    what: str = ""
+    """The whole step as a clause. Commands and settings stand between backticks."""
+    commands: tuple[str, ...] = ()
+    """The lines in `what` that an operator can copy to a shell."""
 
-    @property
-    def text(self) -> str:
-        """The step as a clause. Names come from registrations, so commands are quoted for the shell."""
+    def __post_init__(self) -> None:
+        with suppress(LookupError):  # A step of a later release keeps its sender's description.
+            self._describe()
+
+    def _describe(self) -> None:
+        """Sets the derived fields. Names come from registrations, so they are quoted for the shell."""
         datacenter = f"the peer {self.peer}" if self.peer else self.datacenter or "the primary"
         words = (word if word in _PLACEHOLDERS else shlex.quote(word) for word in self.argv)
         template = _TEXTS[self.action]
+        machines = " and ".join(self.nodes) or f"{self.machines} of {datacenter}"
+        where = machines if self.nodes or "{where}" in template else self.datacenter
         if self.namespace and self.action in _KUBERNETES_TEXTS:
+            where = f"the cluster of {datacenter}"
             template = "in the cluster of {datacenter}, " + _KUBERNETES_TEXTS[self.action]
-        return template.format(
-            upgrade="`helm upgrade --reuse-values`",  # otherwise the servers could lose their image
-            namespace=shlex.quote(self.namespace),
-            servers=f"-- {shlex.join(self.nodes)}" if self.nodes else "-l component=server",
-            where=" and ".join(self.nodes) or f"{self.machines} of {datacenter}",
-            datacenter=datacenter,
-            command=" ".join(words),
-            argv=self.argv,
-            note=self.note,
-        )
+        # Without this flag, the servers could lose their image.
+        template = template.replace("{upgrade}", "`helm upgrade --reuse-values`")
+        values = {
+            "namespace": shlex.quote(self.namespace),
+            "servers": f"-- {shlex.join(self.nodes)}" if self.nodes else "-l component=server",
+            "where": machines,
+            "datacenter": datacenter,
+            "command": " ".join(words),
+            "argv": self.argv,
+            "note": self.note,
+        }
+        # The template is split before it is filled, so that a backtick in a name marks no command.
+        parts = [part.format_map(values) for part in template.split("`")]
+        marked = *parts[1::2], *self.note.split("`")[1::2]
+        force_setattr(self, "where", where)
+        force_setattr(self, "what", "`".join(parts))
+        force_setattr(self, "commands", tuple(filter(_SINGLE_COMMAND.fullmatch, marked)))
 
 
 Remedy = tuple[Step, ...]
@@ -175,7 +206,7 @@ Remedy = tuple[Step, ...]
 def remedy_text(remedy: Remedy) -> str:
     """Returns the remedy for operators, with one sentence for each condition, and no final full stop."""
     return ". ".join(
-        (f"If {condition}: " if condition else "") + "; ".join(step.text for step in steps)
+        (f"If {condition}: " if condition else "") + "; ".join(step.what for step in steps)
         for condition, steps in groupby(remedy, lambda step: step.condition)
     )
 

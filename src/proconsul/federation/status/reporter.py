@@ -16,6 +16,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.diagnosis.causes.replication import FAILS
 from proconsul.domain.diagnosis.causes.routes import GOSSIP_KEY, UNKNOWN_DATACENTER
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.remedies import (
     investigate,
@@ -23,11 +24,11 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.states import DialBackRequest, InspectRequest, ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.primary.following import RETRY_S, by_reason, problems
+from proconsul.federation.primary.following import RETRY_S, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage
-from proconsul.federation.status.status_report import FederationStatus, ReplicationProblem
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.gateway_federation import Federation
@@ -232,7 +233,7 @@ class StatusReporter:
                 reports,
             )
 
-    async def _replication_problems(self, token: str) -> list[ReplicationProblem] | None:
+    async def _replication_problems(self, token: str) -> list[FindingRow] | None:
         """Returns None in the primary, and if the leader runs Consul and cannot report."""
         context = self._context
         leader = self._routes.leader()
@@ -242,7 +243,7 @@ class StatusReporter:
             return None
         loops = self._replicators()
         if context.is_leader:
-            return _by_reason(await problems(context, loops), context.datacenter)
+            return _diagnosed(await problems(context, loops), context.datacenter)
         request = DCSpecificRequest(datacenter=context.datacenter, token=token)
         try:
             async with asyncio.timeout(2 * RETRY_S):
@@ -250,14 +251,13 @@ class StatusReporter:
         except (ProconsulError, TimeoutError) as error:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
             finding = FAILS.found(reason, remedy=investigate("run this on the leader"))
-            return [ReplicationProblem.of(sorted(loops), finding)]
-        return _by_reason(reasons, context.datacenter)
+            return [replace(FindingRow.of(finding), kind=kind) for kind in sorted(loops)]
+        return _diagnosed(reasons, context.datacenter)
 
 
-def _by_reason(reasons: Mapping[str, str], datacenter: str) -> list[ReplicationProblem]:
-    """Returns one row for each distinct reason, given the reason of each kind."""
-    kinds = by_reason(reasons)
+def _diagnosed(reasons: Mapping[str, str], datacenter: str) -> list[FindingRow]:
+    """Returns a finding for each kind, given its reason."""
     return [
-        ReplicationProblem.of(names, diagnose_replication(text, datacenter))
-        for text, names in kinds.items()
+        replace(FindingRow.of(diagnose_replication(reason, datacenter)), kind=kind)
+        for kind, reason in sorted(reasons.items())
     ]

@@ -15,11 +15,8 @@ from msgspec.structs import replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
 from proconsul.domain.diagnosis.causes import routes, storage
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
-from proconsul.domain.federation.remedies import (
-    Remedy,
-)
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
@@ -39,26 +36,16 @@ class Peer(ReportRecord, frozen=True):
     alpn: str = field(default="", name="ALPN")
 
 
-class Probe(ReportRecord, frozen=True):
-    """The outcome of a call to a datacenter, to one server, or through one gateway."""
+class Probe(FindingRow, frozen=True):
+    """The outcome of a call to a datacenter, to one server, or through one gateway. It may be a finding."""
 
     reachable: bool = False
     round_trip_ms: float | None = field(default=None, name="RoundTripMS")
     peer: Peer | None = None
     address: str = ""
     gateway: str = ""
-    hop: str = ""
-    part: str = ""
-    cause: str = ""
-    reason: str = ""
-    remedy: str = ""
-    steps: Remedy = ()
-    """The remedy as data. Older servers send only its text."""
     needed_name: str = ""
     offered_names: tuple[str, ...] = ()
-    suspects: tuple[str, ...] = ()
-    fault: str = ""
-    """Failures with the same fault, such as `gateway/dc2`, have one cause."""
     inbound: bool = False
     """True for a fault of the route back to the server that reports."""
 
@@ -98,7 +85,7 @@ class Probe(ReportRecord, frozen=True):
 
 
 class ServerProbe(Probe, frozen=True):
-    node: str = ""
+    """The probe of the server `node`."""
 
 
 class GatewayProbe(Probe, frozen=True):
@@ -107,7 +94,6 @@ class GatewayProbe(Probe, frozen=True):
 
 
 class DatacenterProbe(Probe, frozen=True):
-    datacenter: str = ""
     servers: tuple[ServerProbe, ...] = ()
     gateways: tuple[GatewayProbe, ...] = ()
     remote_gateways: tuple[Probe, ...] = ()

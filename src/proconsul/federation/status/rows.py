@@ -6,10 +6,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
-from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.federation.states import FederationState, usable
-from proconsul.federation.status.failures import failure_of
 from proconsul.federation.status.status_report import (
     GatewayRow,
     ReplicationRow,
@@ -25,13 +22,11 @@ from proconsul.util.clock import rfc3339
 
 def replication_row(status: ReplicationStatus) -> ReplicationRow:
     """Returns the state of this server's loop, without the problems that only the leader knows."""
-    failure = failure_of(remote_error(status.last_error))
     return ReplicationRow(
         running=status.running,
         last_success=rfc3339(status.last_success),
         last_failure=rfc3339(status.last_failure),
         last_error=status.last_error,
-        remedy=failure.advice if failure.cause is routes.ACL else "",
         failures_in_a_row=status.failures_in_a_row,
         remote_index=status.remote_index,
         lag_states=status.lag,

@@ -7,13 +7,13 @@ The command and the agent may differ in version, so a new field needs a default.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Self
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.domain.federation.remedies import (
@@ -116,18 +116,6 @@ class DatacenterRow(DatacenterProbe, frozen=True):
         return not (self.reachable or self.offline) or bool(self.problems or self.findings)
 
 
-class ReplicationProblem(ReportRecord, frozen=True):
-    kinds: list[str]
-    reason: str
-    remedy: str
-    steps: Remedy = ()
-
-    @classmethod
-    def of(cls, kinds: list[str], finding: Finding) -> Self:
-        """Returns the view of a finding about these kinds of data."""
-        return cls(kinds, finding.reason, finding.advice, finding.remedy)
-
-
 class ReplicationRow(ReportRecord, frozen=True):
     """The replication of federation states, which runs only on the leader."""
 
@@ -135,13 +123,19 @@ class ReplicationRow(ReportRecord, frozen=True):
     last_success: str | None
     last_failure: str | None
     last_error: str
-    remedy: str
     failures_in_a_row: int
     remote_index: int
     lag_states: int
     lag_indexes: int
-    problems: list[ReplicationProblem] | None = None
-    """The leader's problems with all kinds of data; None if it runs Consul."""
+    problems: list[FindingRow] | None = None
+    """The leader's finding for each kind of data that is not in sync; None if it runs Consul."""
+
+    def kinds_by_problem(self) -> dict[FindingRow, list[str]]:
+        """Returns each distinct problem with the kinds of data that have it."""
+        kinds: dict[FindingRow, list[str]] = {}
+        for problem in self.problems or ():
+            kinds.setdefault(replace(problem, kind=""), []).append(problem.kind)
+        return kinds
 
 
 class NamesakeRow(ReportRecord, frozen=True):
@@ -183,7 +177,7 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
         )
         if peering == PeeringReport():
             return self
-        faults = [problem.steps for problem in peering.faults()]
+        faults = [found.remedy for found in peering.findings() if found.severity.is_fault]
         remedies = tuple(dict.fromkeys((*self.remedies, *faults)))
         return replace(
             self, peering=peering, healthy=self.healthy and not faults, remedies=remedies
@@ -219,5 +213,5 @@ def _required(probe: Probe) -> set[str]:
     by_type: dict[type[Probe], set[str]] = {WarningRow: set(), ProblemRow: {"inbound"}}
     required = by_type.get(type(probe), {"reachable", "round_trip_ms"})
     if probe.cause:
-        required |= {"reason", "remedy"}
+        required |= set(FindingRow.__struct_fields__)
     return required | {"offered_names"} if probe.needed_name else required

@@ -7,23 +7,33 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from typing import TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.catalog import received_remedy
+from proconsul.domain.diagnosis.catalog import received_finding, received_remedy
 from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
+from proconsul.domain.diagnosis.causes.certificates import EXPIRES
 from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.enrolment import namesakes
 from proconsul.federation.status.reports import HEALTH, DatacenterProbe, Probe, ProbeSummary
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
+
+SummaryT = TypeVar("SummaryT", bound=ProbeSummary)
+ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
 def findings_of(report: FederationStatus) -> list[Finding]:
     """Returns all findings of the report, for `root_causes_first`."""
     here = report.datacenter
     found = [*probed_findings(report, here), *_of_replication(report)]
-    now_s = time.time()
-    found += (row.finding(here, report.node, now_s) for row in report.certificates if row.ends_soon)
+    for row in report.certificates:
+        if row.ends_soon:  # An agent of 0.2.0 sends no finding.
+            severity = Severity.CRITICAL if row.has_expired(time.time()) else None
+            finding = (
+                received_finding(row.problem) if row.problem else EXPIRES.found(severity=severity)
+            )
+            found.append(replace(finding, datacenter=here, node=report.node))
     found += report.peering.findings() if report.peering else ()
     found += map(namesake_finding, report.namesakes)
     if report.promotion and report.promotion.conflicts:
@@ -54,6 +64,40 @@ def probed_findings(status: ProbeSummary, here: str) -> dict[Finding, Probe]:
                 found[replace(finding, depends_on=ends if probe.part == HEALTH else ())] = probe
             shown.add((probe.cause, probe.reason))
     return found
+
+
+def with_severities(status: SummaryT) -> SummaryT:
+    """Returns the report for the HTTP API, in which each failed probe has a severity and a datacenter.
+
+    Servers send neither, because both follow from the probe's position in the report.
+    """
+    stoppers = [probe for row in status.datacenters for probe in _stoppers(row)]
+    return replace(status, datacenters=tuple(_rated(row, stoppers) for row in status.datacenters))
+
+
+def _rated(row: DatacenterProbe, stoppers: Sequence[Probe]) -> DatacenterProbe:
+    severities = {probe: finding.severity for finding, probe in _of_datacenter(row, stoppers)}
+
+    def rate(probe: ProbeT) -> ProbeT:
+        if not probe.cause:
+            return probe
+        otherwise = Severity.NOTE if row.offline else _member_severity(probe, stoppers)
+        return replace(probe, datacenter=row.datacenter, severity=severities.get(probe, otherwise))
+
+    return replace(
+        rate(row),
+        servers=tuple(map(rate, row.servers)),
+        gateways=tuple(map(rate, row.gateways)),
+        remote_gateways=tuple(map(rate, row.remote_gateways)),
+        problems=tuple(map(rate, row.problems)),
+        findings=tuple(map(rate, row.findings)),
+        warnings=tuple(map(rate, row.warnings)),
+    )
+
+
+def _member_severity(member: Probe, stoppers: Sequence[Probe]) -> Severity:
+    stops_calls = any(probe.fault == member.fault for probe in stoppers)
+    return Severity.CRITICAL if stops_calls else Severity.WARNING
 
 
 def _stoppers(row: DatacenterProbe) -> list[Probe]:
@@ -87,15 +131,16 @@ def _of_members(
     gateways = row.local_gateways() if is_own or not row.is_direct else ()
     for member in (*row.servers, *gateways):
         if member.cause and not any(member.reason in probe.reason for probe in _stoppers(row)):
-            stops_calls = any(probe.fault == member.fault for probe in stoppers)
-            severity = Severity.CRITICAL if stops_calls else Severity.WARNING
+            severity = _member_severity(member, stoppers)
             yield replace(member.finding(row.datacenter), severity=severity), member
 
 
 def _of_replication(report: FederationStatus) -> Iterator[Finding]:
-    for problem in (report.replication and report.replication.problems) or ():
+    for problem, kinds in (
+        report.replication.kinds_by_problem().items() if report.replication else ()
+    ):
         yield replication.FAILS.found(
-            out_of_sync(problem.kinds, report.datacenter, problem.reason),
+            out_of_sync(kinds, report.datacenter, problem.reason),
             datacenter=report.datacenter,
             depends_on=(report.primary_datacenter,),
             remedy=received_remedy(problem.remedy, problem.steps),

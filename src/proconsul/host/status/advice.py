@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.remedies import AT_CENTRE, Action, Remedy, Step, remedy_text
 from proconsul.host import texts
@@ -33,9 +34,22 @@ def advise(machine: LocalMachine, rows: Sequence[StatusRow]) -> dict[StatusRow, 
 
     A consequence gets the advice of its root cause.
     """
+    return {row: remedy_on(machine, remedy) for row, remedy in _remedies(rows).items()}
+
+
+def problems(machine: LocalMachine, rows: Sequence[StatusRow]) -> dict[StatusRow, FindingRow]:
+    """Returns the JSON form of each row's finding, with the steps of its root cause for this machine."""
+    return {
+        row: FindingRow.of(row.finding).with_steps(tuple(_adapt(machine, step) for step in remedy))
+        for row, remedy in _remedies(rows).items()
+        if row.finding
+    }
+
+
+def _remedies(rows: Sequence[StatusRow]) -> dict[StatusRow, Remedy]:
     ranked = root_causes_first(row.finding for row in rows if row.finding)
     return {
-        row: remedy_on(machine, (root or finding).remedy)
+        row: (root or finding).remedy
         for finding, root in ranked
         for row in rows
         if row.finding == finding
@@ -47,7 +61,7 @@ def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     steps = tuple(_adapt(machine, step) for step in remedy)
     text = remedy_text(steps)
     ours = " ".join(
-        step.text for step in steps if not (step.peer or step.text.startswith(AT_CENTRE))
+        step.what for step in steps if not (step.peer or step.what.startswith(AT_CENTRE))
     )
     privileged = [
         command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster.copies import files as copies
 from proconsul.diagnostics.overview.server_rows import Overview
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
@@ -151,7 +152,7 @@ def _snapshot_row(observed: MachineObservations) -> StatusRow:
 
 
 def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
-    findings = (advice.finding(machine.datacenter) for advice in overview.advice)
+    findings = (received_finding(advice, machine.datacenter) for advice in overview.advice)
     found = [each for each in findings if each.cause.component is Component.SNAPSHOTS]
     finding = min(found, key=lambda each: each.cause is UNENCRYPTED, default=None)
     reason = f". {finding.reason}" if finding else ""

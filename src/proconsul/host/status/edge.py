@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 
-from proconsul.diagnostics.edge.report import EdgeProblem, EdgeReport
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
+from msgspec.structs import replace
+
+from proconsul.diagnostics.edge.report import EdgeReport
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import intentions, requests
 from proconsul.domain.diagnosis.edge_summary import GatewaySummary, PublicCertificate
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, FindingRow
 from proconsul.host.status.observations import LocalMachine, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.listing import some_names
@@ -27,11 +29,7 @@ def edge_rows(machine: LocalMachine, report: EdgeReport | Unobserved | None) -> 
         yield StatusRow("Site certificates", ". ".join(_describe(report.certificates)))
     yield from map(_problem_row, report.problems)
     for gap in report.gaps:
-        finding = cause_named(gap.cause, requests).found(
-            f"not checked. {gap.reason}",
-            datacenter=gap.datacenter,
-            remedy=received_remedy(gap.remedy),
-        )
+        finding = replace(received_finding(gap, area=requests), reason=f"not checked. {gap.reason}")
         yield StatusRow.of(f"API gateways in {gap.datacenter}", finding)
 
 
@@ -55,15 +53,9 @@ def _describe(certificates: Sequence[PublicCertificate]) -> Iterator[str]:
         yield f"{some_names(unread)}: not checked, so use `proconsul mesh why` with a URL"
 
 
-def _problem_row(problem: EdgeProblem) -> StatusRow:
+def _problem_row(problem: FindingRow) -> StatusRow:
     """A warning about a certificate is not tolerated, because it turns into an outage by itself."""
-    finding = cause_named(problem.cause, intentions).found(
-        problem.reason,
-        datacenter=problem.datacenter,
-        service=problem.name,
-        remedy=received_remedy(problem.remedy.removesuffix(".")),
-        severity=problem.severity,
-    )
+    finding = replace(received_finding(problem, area=intentions), service=problem.name)
     is_urgent = finding.severity.is_fault or finding.cause.component is Component.CERTIFICATE
     subject = f"{problem.kind} {problem.name}"
     return StatusRow(subject, problem.reason, finding, is_tolerated=not is_urgent)

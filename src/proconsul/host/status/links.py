@@ -97,7 +97,7 @@ def _link_row(probe: DatacenterProbe, findings: Sequence[Finding], *, is_branch:
 
 def peer_row(peer: PeerRow) -> StatusRow:
     """Returns the row of a peering with its first fault, or else with its first warning."""
-    findings = [problem.finding(peer.datacenter, peer.name) for problem in peer.problems]
+    findings = peer.findings()
     if fault := next((finding for finding in findings if finding.severity.is_fault), None):
         return StatusRow.of(peer.title, fault)
     states = ["works"] if peer.connected else []

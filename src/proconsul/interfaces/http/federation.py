@@ -81,8 +81,9 @@ async def status(api: HttpApi, req: ApiRequest) -> Response:
     """Reports the route to every datacenter, or where it fails."""
     report = await api.agent.federation_status(api.token(req))
     from proconsul.federation.status.status_report import public_json  # clients never load it
+    from proconsul.federation.status.summary import with_severities
 
-    return api.json(req, public_json(report))
+    return api.json(req, public_json(with_severities(report)))
 
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.domain.diagnosis.causes import peering as causes
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.peering import remedies
 from proconsul.peering.status.facts import (
@@ -15,7 +15,7 @@ from proconsul.peering.status.facts import (
     Services,
     StreamReport,
 )
-from proconsul.peering.status.report import PeerProblem, PeerRow, listed, quoted, worst_health
+from proconsul.peering.status.report import PeerRow, listed, quoted, worst_health
 from proconsul.peering.status.streams import stream_problem
 from proconsul.peering.tracker import sanitized
 from proconsul.util.clock import rfc3339
@@ -36,7 +36,7 @@ def diagnose(
         found += _of_exports(local, peering.name, services)
         if stream.is_connected:  # otherwise the imports are missing or old because of the stream
             found += _of_imports(peering.name, services)
-    problems = [PeerProblem.of(ranked.finding) for ranked in root_causes_first(found)]
+    problems = [FindingRow.of(ranked.finding) for ranked in root_causes_first(found)]
     return PeerRow(
         name=peering.name,
         health=worst_health(problems),

@@ -6,54 +6,20 @@ Commands, agents and servers may differ in version, so a new field needs a defau
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Self
 
 from msgspec import field
+from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy
+from proconsul.domain.diagnosis.catalog import cause_named, received_finding
 from proconsul.domain.diagnosis.causes import peering
-from proconsul.domain.diagnosis.findings import Finding, Severity
-from proconsul.domain.federation.remedies import Remedy
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 
 WORKS, DEGRADED, UNKNOWN, FAILS = HEALTHS = "works", "degraded", "unknown", "fails"
 """From the best case to the worst. `degraded` is a warning about something that may be intended."""
 _HEALTH_OF = {Severity.CRITICAL: FAILS, Severity.UNKNOWN: UNKNOWN, Severity.WARNING: DEGRADED}
-_SEVERITY_OF = {health: severity for severity, health in _HEALTH_OF.items()}
+SEVERITY_OF = {health: severity for severity, health in _HEALTH_OF.items()}
 NAMES_SHOWN_MAX = 5
-
-
-class PeerProblem(ReportRecord, frozen=True):
-    """The view of a finding. `reason` and `remedy` are clauses without a final full stop."""
-
-    cause: str
-    part: str
-    health: str
-    reason: str
-    remedy: str
-    steps: Remedy = ()
-
-    @classmethod
-    def of(cls, finding: Finding) -> Self:
-        """Returns the view."""
-        return cls(
-            cause=finding.cause.code,
-            part=finding.cause.component.value,
-            health=_HEALTH_OF.get(finding.severity, DEGRADED),
-            reason=finding.reason,
-            remedy=finding.advice,
-            steps=finding.remedy,
-        )
-
-    def finding(self, datacenter: str = "", peer: str = "") -> Finding:
-        """Returns the finding of which this is a view."""
-        return cause_named(self.cause, peering).found(
-            self.reason,
-            datacenter=datacenter,
-            peer=peer,
-            remedy=received_remedy(self.remedy, self.steps),
-            severity=_SEVERITY_OF.get(self.health),
-        )
 
 
 class PeerRow(ReportRecord, frozen=True):
@@ -73,7 +39,7 @@ class PeerRow(ReportRecord, frozen=True):
     exported: tuple[str, ...] = ()
     bad_chains: dict[str, str] = field(default_factory=dict)
     """The exported services whose discovery chain cannot be offered to a peer, with the reason."""
-    problems: tuple[PeerProblem, ...] = ()
+    problems: tuple[FindingRow, ...] = ()
     datacenter: str = ""
     """The datacenter of ours that has the peering."""
 
@@ -81,26 +47,33 @@ class PeerRow(ReportRecord, frozen=True):
     def title(self) -> str:
         return f"Peer {self.name} of {self.datacenter}"
 
+    def findings(self) -> list[Finding]:
+        """Returns the findings of its problems."""
+        found = (received_finding(row, self.datacenter, peering) for row in self.problems)
+        return [replace(finding, peer=self.name) for finding in found]
+
 
 class PeeringReport(ReportRecord, frozen=True):
     peers: tuple[PeerRow, ...] = ()
-    problems: tuple[PeerProblem, ...] = ()
+    problems: tuple[FindingRow, ...] = ()
     """The problems that belong to none of the peers."""
 
     def findings(self) -> Iterator[Finding]:
         """Yields the findings of all problems."""
         for peer in self.peers:
-            yield from (problem.finding(peer.datacenter, peer.name) for problem in peer.problems)
-        yield from (problem.finding() for problem in self.problems)
-
-    def faults(self) -> Iterator[PeerProblem]:
-        """Yields the problems that are more than warnings."""
-        of_peers = (problem for peer in self.peers for problem in peer.problems)
-        return (problem for problem in (*self.problems, *of_peers) if problem.health != DEGRADED)
+            yield from peer.findings()
+        for row in self.problems:
+            yield received_finding(row, area=peering)
 
 
-def worst_health(problems: Iterable[PeerProblem]) -> str:
-    return max((problem.health for problem in problems), key=HEALTHS.index, default=WORKS)
+def health_of(problem: FindingRow) -> str:
+    """Returns the health of a peering that has only this problem."""
+    severity = problem.severity or cause_named(problem.cause, peering).severity
+    return _HEALTH_OF.get(severity, DEGRADED)
+
+
+def worst_health(problems: Iterable[FindingRow]) -> str:
+    return max(map(health_of, problems), key=HEALTHS.index, default=WORKS)
 
 
 def listed(names: Sequence[str]) -> str:

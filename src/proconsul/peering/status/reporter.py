@@ -13,6 +13,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.diagnosis.causes import peering as causes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError, UnknownServerError
 from proconsul.domain.federation.remedies import Remedy, investigate, look_there
 from proconsul.domain.federation.states import InspectRequest, ServerReport
@@ -26,7 +27,8 @@ from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
-from proconsul.peering.status.report import PeeringReport, PeerProblem
+from proconsul.peering.status.document import decode_peering, encode_peering
+from proconsul.peering.status.report import PeeringReport
 from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
@@ -86,8 +88,7 @@ class PeeringReporter:
         for server in filter(_reports, self._router.servers(datacenter)):
             try:
                 body = await self._routes.send(server.destination, method.name, request, deadline)
-                document = decode(body, ServerReport).document
-                return msgspec.json.decode(document, type=prepared(PeeringReport))
+                return decode_peering(decode(body, ServerReport))
             except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
                 failure = error
                 if not isinstance(error, HopError):
@@ -167,7 +168,7 @@ class PeeringReporter:
         consumers = {to.peer for service in exported or () for to in service.consumers or ()}
         unknown = sorted(consumers - {"", *(peering.name for peering in peerings)})
         found = *unknown_peers(here, unknown), *same_identities(here, names)
-        return PeeringReport(tuple(rows), tuple(map(PeerProblem.of, found)))
+        return PeeringReport(tuple(rows), tuple(map(FindingRow.of, found)))
 
     def subsystem(self) -> Subsystem:
         """Returns the endpoint for agents, and those for other servers."""
@@ -175,12 +176,12 @@ class PeeringReporter:
         async def status(request: DCSpecificRequest, call: Call) -> ServerReport:
             if not call.authorizer.peering_read():
                 raise PermissionDeniedError(_NEEDS)
-            return ServerReport(to_json(await self.report(request.token, call.authorizer)).decode())
+            return encode_peering(await self.report(request.token, call.authorizer))
 
         async def unfiltered(_request: DCSpecificRequest, _call: Call) -> ServerReport:
             if not self._context.config.verifies_calling_servers:
                 raise PermissionDeniedError(f"{_NEEDS}, because servers' names are not verified")
-            return ServerReport(to_json(await self.report("", EVERYTHING)).decode())
+            return encode_peering(await self.report("", EVERYTHING))
 
         async def streams(request: InspectRequest, _call: Call) -> ServerReport:  # noqa: ASYNC124 - as all handlers
             if not self._context.is_leader:
@@ -212,4 +213,4 @@ def _denied(datacenter: str, reason: str) -> PeeringReport:
 def _unchecked(datacenter: str, reason: str, remedy: Remedy) -> PeeringReport:
     reason = f"the peerings of {datacenter} were not checked: {reason}"
     finding = causes.UNCHECKED.found(reason, remedy=remedy)
-    return PeeringReport(problems=(PeerProblem.of(finding),))
+    return PeeringReport(problems=(FindingRow.of(finding),))

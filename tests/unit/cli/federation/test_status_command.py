@@ -26,7 +26,6 @@ REPORT: dict[str, Any] = {
         "LastSuccess": None,
         "LastFailure": "2024-01-01T00:00:00Z",
         "LastError": "Permission denied",
-        "Remedy": "give this server a replication token",
         "FailuresInARow": 4,
         "RemoteIndex": 0,
         "LagStates": 0,
@@ -35,7 +34,7 @@ REPORT: dict[str, Any] = {
     "Certificates": [
         {
             "Use": use, "Subject": f"CN={use}", "ValidUntil": "2026-01-02T03:04:05Z",
-            "EndsSoon": use == "agent TLS", "Remedy": "renew it",
+            "EndsSoon": use == "agent TLS", "Problem": {"Remedy": "renew it"},
         }
         for use in ("agent TLS", "mesh root CA")
     ],
@@ -128,7 +127,6 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
         "connection refused",
         "10.2.0.3:8443 is not used: critical check 'x'",
         "last success never, failures in a row 4",
-        "remedy: give this server a replication token",
         "Certificate of agent TLS ends at 2026-01-02T03:04:05Z\n  CN=agent TLS: renew it",
     ):
         assert part in text

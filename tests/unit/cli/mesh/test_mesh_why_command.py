@@ -15,7 +15,13 @@ def test_the_problem_comes_last_and_sets_the_exit_status(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], verdict: str, status: int
 ) -> None:
     hop = Hop(
-        "source", "dc2", Verdict(verdict), "It is down.", "proxy-down", "Start it.", ("\x1b[2J",)
+        "source",
+        "dc2",
+        Verdict(verdict),
+        reason="It is down.",
+        cause="proxy-down",
+        remedy="start it",
+        details=("\x1b[2J",),
     )
     report = Report("web", "api", "dc2", hop.verdict, hop, (Path("api", hop.verdict, (hop,)),))
     with fake_agent(monkeypatch) as agent:

@@ -103,7 +103,9 @@ def test_only_certificates_from_files_are_replaced_by_hand() -> None:
     def remedy(kind: str, issuer: str) -> str:
         row = held.HeldCertificate("id", kind, "name", 0, 1000, issuer=issuer)
         found = DatacenterCertificates([held.AgentCertificates("s1", [row])])
-        return report({"dc1": found}, "dc1", [], datetime.now(UTC)).certificates[0].remedy
+        problem = report({"dc1": found}, "dc1", [], datetime.now(UTC)).certificates[0].problem
+        assert problem
+        return problem.advice
 
     assert "cert_file" in remedy(held.SERVER, "Consul Agent CA 1")
     assert "ca_file" in remedy(held.AGENT_CA, "Consul Agent CA 1")

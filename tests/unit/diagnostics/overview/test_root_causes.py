@@ -6,13 +6,18 @@ from itertools import permutations
 
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.causes import root_causes
-from proconsul.diagnostics.overview.findings import Freshness, Problem, State
+from proconsul.diagnostics.overview.findings import Freshness, State
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.federation.status.reports import Probe
 
 
 def failure(fault: str | None) -> rows.Evaluation:
-    return (State.FAILS, Problem("cause", "Reason.", fault=fault)) if fault else rows.WORKS
+    return (
+        (State.FAILS, FindingRow(cause="cause", reason="Reason.", fault=fault))
+        if fault
+        else rows.WORKS
+    )
 
 
 def causes(faults: dict[str, str], server: str = "", gateway: str = "") -> dict[str, list[str]]:
@@ -52,7 +57,7 @@ def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> No
 
 
 def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them() -> None:
-    problem = Problem("gossip-key", "Reason.", fault="gossip-key/")
+    problem = FindingRow(cause="gossip-key", reason="Reason.", fault="gossip-key/")
     links = [rows.Link(State.DEGRADED, problem, "a", "b")]
     check = Probe.of_health(routes.GOSSIP_KEY.found())
     found = root_causes("a", "a", [], links, reported={check.finding("c"): check})
@@ -60,7 +65,9 @@ def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them(
 
 
 def test_a_gateway_that_works_from_inside_is_not_suspected_of_being_down() -> None:
-    silence = Problem(routes.REMOTE_GATEWAY_UNREACHABLE.code, "Reason.", fault="gateway/a")
+    silence = FindingRow(
+        cause=routes.REMOTE_GATEWAY_UNREACHABLE.code, reason="Reason.", fault="gateway/a"
+    )
     links = [rows.Link(State.FAILS, silence, "b", "a")]
     outside = routes.UNREACHABLE_FROM_OUTSIDE.code
     own = Probe(reachable=False, cause=outside, fault="gateway/a", inbound=True)

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
-from proconsul.diagnostics.overview.findings import Freshness, Problem
+from proconsul.diagnostics.overview.findings import Freshness, problem_of
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.diagnosis.causes import handshakes, health, replication, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
@@ -72,7 +72,7 @@ def faulty_rows() -> Iterator[tuple[Cause, Severity, DatacenterRow]]:
 
 def test_a_health_check_that_begins_with_a_name_blames_no_connection() -> None:
     probe = Probe.of_health(storage.DISK_LOW.found("s1 has little space"))
-    assert Problem.of(probe).reason == "The check finds: s1 has little space."
+    assert problem_of(probe).reason == "The check finds: s1 has little space."
 
 
 def test_a_name_cannot_add_a_command_to_a_remedy() -> None:
@@ -100,7 +100,7 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
         own = replace(healthy, probe_report=ProbeReport(status, {}))
         (shown,) = compose("dc1", {"dc1": own, "dc2": healthy}, 0.0).causes
         assert (shown.problem.cause, shown.state.severity) == (cause.code, severity)
-        assert shown.problem.remedy == sentence(advice)
+        assert shown.problem.advice == sentence(advice)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
 def test_a_certificate_is_a_fault_once_it_has_expired(left_s: int, severity: Severity) -> None:
     now_s = time.time()
     end = str(rfc3339(now_s + left_s))
-    row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True, remedy="renew it")
+    row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True)
     status = replace(status_with(HEALTHY), healthy=True).with_certificates((row,), now_s)
     assert [finding.severity for finding in findings_of(status)] == [severity]
     assert status.healthy is not severity.is_fault
@@ -137,4 +137,4 @@ def test_no_cut_to_the_primary_hides_the_remedy_of_a_locked_out_machine() -> Non
         views = {"dc1": Observation(), "dc2": Observation(Freshness.LIVE, None, report)}
         first, second = compose("dc2", views, 0.0).causes
         assert first.problem.cause == cut.code
-        assert second.problem.remedy == sentence(lockout.advice)
+        assert second.problem.advice == sentence(lockout.advice)

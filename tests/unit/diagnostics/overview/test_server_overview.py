@@ -36,7 +36,7 @@ async def test_a_dead_server_is_named() -> None:
         ["server-unreachable s3", "still-in-raft s3", "no-tolerance"],
     )
     silent, member, _ = (await ServerOverviews(servers.client).get("dc1")).advice
-    assert silent.remedy == sentence(SERVER_UNREACHABLE.found(node="s3").advice)
+    assert silent.advice == sentence(SERVER_UNREACHABLE.found(node="s3").advice)
     assert "`proconsul force-leave s3`" in member.remedy
 
 

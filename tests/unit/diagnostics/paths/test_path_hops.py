@@ -10,7 +10,7 @@ import pytest
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.findings import Problem
+from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
@@ -65,7 +65,7 @@ async def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: s
     ],
 )
 def test_reasons_become_sentences_and_names_keep_their_case(reason: str, shown: str) -> None:
-    assert Problem.of(Probe(reachable=False, reason=reason)).reason == shown
+    assert problem_of(Probe(reachable=False, reason=reason)).reason == shown
 
 
 def test_a_failed_lookup_has_a_cause_of_its_own() -> None:

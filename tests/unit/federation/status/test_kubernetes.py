@@ -8,16 +8,16 @@ import pytest
 
 from proconsul.domain.catalog.kubernetes import scaled_away
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.remedies import Action, Machines, Step, remedy_text
 from proconsul.domain.federation.states import FederationState
 from proconsul.federation.status.kubernetes import Clusters
-from proconsul.federation.status.status_report import ReplicationProblem
 
 CLUSTERS = Clusters({"dc2": "mesh"}, frozenset({"dc2"}))
 
 
 def adapted(clusters: Clusters, step: Step) -> str:
-    (row,) = clusters.adapt([ReplicationProblem([], "", remedy_text((step,)), (step,))])
+    (row,) = clusters.adapt([FindingRow().with_steps((step,))])
     assert row.remedy == remedy_text(row.steps)
     return row.remedy
 
@@ -29,7 +29,7 @@ def test_no_step_for_pods_mentions_the_tools_of_machines(action: Action) -> None
         text = adapted(CLUSTERS, Step(action, "dc2", nodes, ("a", "b")))
         assert not re.search("system|timedatectl|proconsul setup|/etc/|runbooks", text)
     for step in Step(action, "dc1", (), ("a", "b")), Step(action, "dc2", ("vm",), ("a", "b")):
-        assert adapted(CLUSTERS, step) == step.text
+        assert adapted(CLUSTERS, step) == step.what
 
 
 def test_gateways_in_pods_do_not_make_pods_of_the_servers() -> None:

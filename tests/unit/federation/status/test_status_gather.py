@@ -16,6 +16,7 @@ from proconsul.cli.federation.status import render
 from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import (
@@ -600,7 +601,7 @@ async def test_replication_in_the_report(authority: TestAuthority) -> None:
         found = public_json(report)["Replication"]
         assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
         assert found["LastFailure"] is None
-        assert "replication token" in found["Remedy"]
+        assert "Permission denied" in found["LastError"]
         assert found["LagStates"] == 2
         assert public_json(report)["Healthy"] is True
 
@@ -619,7 +620,7 @@ async def test_everything_silent_still_ends_in_time(authority: TestAuthority) ->
 
 async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -> None:
     outcome = {"Address", "Reachable", "RoundTripMS"}
-    failure = {"Hop", "Part", "Cause", "Reason", "Remedy"}
+    failure = set(FindingRow.__struct_encode_fields__)
     async with world(authority, theirs=authority.server("other", "dc2")) as w:
         row = await w.row()
     assert row["Gateways"][0].keys() == outcome | {"Source", "LastDial", "Used", "Peer"}
@@ -627,8 +628,6 @@ async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -
         "Node",
         "Status",
         "Gateway",
-        "Fault",
-        "Steps",
         "NeededName",
         "OfferedNames",
     }

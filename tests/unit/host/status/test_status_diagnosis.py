@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
-from proconsul.diagnostics.overview.server_rows import Advice, Overview
+from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
     calls,
@@ -22,7 +22,7 @@ from proconsul.domain.diagnosis.causes import (
     routes,
     snapshots,
 )
-from proconsul.domain.diagnosis.findings import Cause
+from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -250,7 +250,7 @@ def test_plain_snapshots_are_a_warning_that_hides_no_failure() -> None:
     report = SnapshotsReport("s3://b", 3600, 30, SavedSnapshot("s3://b/file", "s1", "", 1, 1))
 
     def shown(*found: Cause) -> list[tuple[Cause, bool]]:
-        advice = [Advice.of(cause.found()) for cause in found]
+        advice = [FindingRow.of(cause.found()) for cause in found]
         rows = diagnose(
             replace(HEALTHY, snapshots=Overview("dc2", advice=advice, snapshots=report))
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -19,6 +20,24 @@ from tests.support import peers
 from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 from tests.support.http_requests import get
+
+SEARCH = (
+    r"\??\.(?:split|match|matchAll|search|replace\w*|includes|startsWith|endsWith|\w*[iI]ndexOf)\("
+)
+PROSE = (
+    r"\b(?i:reason|what|condition|title|caveat|detail|output|description|message|warning|error)\b"
+)
+WORDS = r"(?:[A-Za-z][:;,.]? | [A-Za-z])"
+PARSES_ENGLISH = re.compile(
+    "|".join([
+        r"\bRemedy\b",
+        rf"{PROSE}(?:\.\w+\(\))?{SEARCH}",
+        rf"\.(?:test|exec)\([\w.?]*{PROSE}",
+        rf'(?:{SEARCH}|[!=]== |case |RegExp\()["`][^"`]*{WORDS}',
+        rf"(?:[(!]|[=,&|] |return )/(?![*/ ])[^/]*{WORDS}[^/]*/",
+    ])
+)  # fmt: skip
+"""Finds the text of a remedy, a search in a field for people, and a search for several words."""
 
 
 def agent(*flags: str) -> HttpApi:
@@ -84,6 +103,28 @@ def test_a_directory_replaces_the_console_and_nothing_outside_it_is_served(tmp_p
         assert get(api, f"/ui/{name}").status == 404
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "const NEXT_STEP = /; (?=on |run )/g;",
+        'text.replace(/^Bad request: /, "")',
+        'text.includes("Permission denied")',
+        'text === "No cluster leader"',
+        'gap.Reason.toLowerCase().includes("timeout")',
+        "TIMEOUT.test(error.message)",
+        "steps(gap.Remedy)",
+    ],
+)
+def test_the_search_for_parsed_english_finds_its_usual_forms(line: str) -> None:
+    assert PARSES_ENGLISH.search(line)
+
+
+def test_the_console_parses_no_english() -> None:
+    lines = [line for path in PAGE.rglob("*.js") for line in path.read_text().splitlines()]
+    assert lines
+    assert not list(filter(PARSES_ENGLISH.search, lines)), "let the server send this as a field"
+
+
 @pytest.mark.peer
 def test_a_note_that_needs_attention_is_not_green(tmp_path: Path) -> None:
     page = shutil.copytree(PAGE, tmp_path / "page")
@@ -91,7 +132,7 @@ def test_a_note_that_needs_attention_is_not_green(tmp_path: Path) -> None:
     (page / "note.js").write_text("""
         import { causes } from "./screens/causes.js";
         globalThis.requestAnimationFrame = () => {};
-        const note = { State: "works", Problem: { Reason: "", Remedy: "" }, Symptoms: [], Links: [] };
+        const note = { State: "works", Problem: { Reason: "", Steps: [] }, Symptoms: [], Links: [] };
         console.log(JSON.stringify(causes({ Causes: [note], Datacenters: [] })));
     """)
     view = subprocess.check_output([peers.node(), page / "note.js"], text=True, timeout=60)

@@ -10,7 +10,7 @@ from proconsul.domain.diagnosis.findings import (
     Component,
     Severity,
 )
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.remedies import investigate, provided
 
 NOT_REGISTERED = Cause(
     "source-not-registered",
@@ -54,8 +54,10 @@ NO_PEER_UPSTREAM = Cause(
     "The source has no upstream that names the peer.",
     investigate(
         "add it to proxy.upstreams of a sidecar, with a local_bind_port and destination_peer = "
-        '"{peer}". If a service-resolver leads to the peer, ask for the local name without '
-        "-peer"
+        '"{peer}"'
+    )
+    + provided(
+        "a service-resolver leads to the peer", investigate("ask for the local name without -peer")
     ),
     reported_as="no-upstream",
 )
@@ -104,7 +106,8 @@ PROXY_DOWN = Cause(
     Component.PROXY,
     Severity.CRITICAL,
     "A proxy of the source does not listen.",
-    investigate("start Envoy: {restart}. If it runs, the agent's log says what it waits for"),
+    investigate("start Envoy: {restart}")
+    + provided("it runs", investigate("the agent's log says what it waits for")),
 )
 AGENT_DOWN = Cause(
     "agent-down",

@@ -11,7 +11,7 @@ from proconsul.domain.diagnosis.findings import (
     Component,
     Severity,
 )
-from proconsul.domain.federation.remedies import investigate, look_there
+from proconsul.domain.federation.remedies import investigate, look_there, provided
 
 _CHECK_SECONDARY = investigate(
     "check primary_datacenter and the replication token of the secondary, and read its leader's log"
@@ -200,10 +200,12 @@ CALLER_REFUSED = Cause(
     Component.GATEWAY,
     Severity.UNKNOWN,
     "The gateway knows no proxy or server at the address of the agent that was asked.",
-    investigate(
-        "ask the caller's own agent, or a server. If the caller connects through NAT or a "
-        "second interface, list its network in federation_source_cidrs in the gateway's proxy "
-        "configuration"
+    investigate("ask the caller's own agent, or a server")
+    + provided(
+        "the caller connects through NAT or a second interface",
+        investigate(
+            "list its network in federation_source_cidrs in the gateway's proxy configuration"
+        ),
     ),
     reported_as="caller-refused",
 )
@@ -220,10 +222,8 @@ CONNECTION_CLOSED = Cause(
     Component.PROXY,
     Severity.CRITICAL,
     "A proxy or a gateway closes the connection during the TLS handshake.",
-    investigate(
-        "if the application behind the proxy does not listen: start it. If the proxy is down or"
-        " hangs: {restart}"
-    ),
+    provided("the application behind the proxy does not listen", investigate("start it"))
+    + provided("the proxy is down or hangs", investigate("{restart}")),
     follows_from=routes.CUTS,
 )
 LEAF_INVALID = Cause(

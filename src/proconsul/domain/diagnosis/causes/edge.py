@@ -7,7 +7,7 @@ gateway to its backends have the causes of any other call.
 from __future__ import annotations
 
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.remedies import investigate, provided
 
 _READ = "`proconsul config read -kind {kind} -name {name}` shows the entry"
 
@@ -18,8 +18,9 @@ NO_INSTANCE = Cause(
     "An `api-gateway` entry has no registered instance.",
     investigate(
         "run `proconsul setup -role edge` on a machine, or start `proconsul connect envoy"
-        " -gateway=api -register -service {name}`. If it is no longer needed, delete the entry"
-    ),
+        " -gateway=api -register -service {name}`"
+    )
+    + provided("it is no longer needed", investigate("delete the entry")),
 )
 DOWN = Cause(
     "edge-down",
@@ -52,9 +53,10 @@ NO_LISTENER = Cause(
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "No API gateway has a listener for the scheme and the port of the URL.",
-    investigate(
-        "run `proconsul services publish`, or add a listener to the api-gateway entry. If a load"
-        " balancer changes the port or ends TLS, ask about the URL that it calls"
+    investigate("run `proconsul services publish`, or add a listener to the api-gateway entry")
+    + provided(
+        "a load balancer changes the port or ends TLS",
+        investigate("ask about the URL that it calls"),
     ),
 )
 NOT_CONNECTED = Cause(

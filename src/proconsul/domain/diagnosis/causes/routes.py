@@ -98,9 +98,9 @@ NO_LEADER = RouteCause(
     "The datacenter has no leader, so writes fail.",
     investigate(
         "the datacenter has no leader: start its servers. On one that runs, `proconsul"
-        " operator raft recover -dry-run` shows which are missing. If another one has a"
-        " leader, ask that one"
-    ),
+        " operator raft recover -dry-run` shows which are missing"
+    )
+    + provided("another one has a leader", investigate("ask that one")),
     follows_from=(storage.SERVER_AWAITED, SERVER_UNREACHABLE, SERVER_DOWN),
     reach=ProbeReach.RESPONSE,
 )

@@ -6,7 +6,7 @@ These say that measured calls fail, or why `mesh top` and the console lack the f
 from __future__ import annotations
 
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.remedies import investigate, provided
 
 _SCRAPE = "set envoy_prometheus_bind_addr, and let Prometheus scrape that port"
 
@@ -44,10 +44,8 @@ UNREADABLE = Cause(
     Component.PROXY,
     Severity.UNKNOWN,
     "The agent cannot read the Envoy's statistics.",
-    investigate(
-        "the agent's log has the error. If Envoy has another network namespace than its agent: "
-        + _SCRAPE
-    ),
+    investigate("the agent's log has the error")
+    + provided("Envoy has another network namespace than its agent", investigate(_SCRAPE)),
 )
 TOO_LARGE = Cause(
     "traffic-too-large",

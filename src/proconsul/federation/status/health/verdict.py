@@ -20,7 +20,6 @@ from proconsul.domain.federation.remedies import (
     Step,
     before_return,
     provided,
-    remedy_text,
     run,
 )
 from proconsul.domain.federation.states import InspectRequest, ServerReport
@@ -106,7 +105,7 @@ def with_findings(
         )
     elif not (inspections or row.local or row.primary or row.alive_servers):
         steps = row.steps + provided(GONE, run("", "federation", "remove", row.datacenter))
-        row = replace(row, steps=steps, remedy=remedy_text(steps))
+        row = row.with_steps(steps)
     moved = next((found for found in findings if found.cause == health.GATEWAYS_DIFFER.code), None)
     if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
         row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
@@ -141,7 +140,7 @@ def _cautioned(probe: ProbeT, leader: Inspection) -> ProbeT:
         steps.append(step)
     if len(steps) == len(probe.steps):
         return probe
-    return replace(probe, steps=tuple(steps), remedy=remedy_text(tuple(steps)))
+    return probe.with_steps(tuple(steps))
 
 
 def _findings(

@@ -1,6 +1,6 @@
 /** The fields that the console reads about API gateways. */
 
-import type { Remark } from "./inventory.js";
+import type { Finding } from "./finding.js";
 
 export interface EdgeListener {
   Name: string;
@@ -36,16 +36,10 @@ export interface SiteCertificate {
   RenewsItself: boolean;
 }
 
-export interface EdgeProblem extends Remark {
-  Kind: string;
-  Name: string;
-  Severity: string;
-}
-
 export interface EdgeReport {
   Gateways: EdgeGateway[];
   Routes: EdgeRoute[];
   Certificates: SiteCertificate[];
-  Problems: EdgeProblem[];
-  Gaps: Remark[];
+  Problems: Finding[];
+  Gaps: Finding[];
 }

@@ -1,31 +1,25 @@
 /** The fields that the console reads from the matrix, the path test and the report on servers. */
 
-export interface Problem {
-  Part?: string;
-  Cause?: string;
-  Hop: string;
-  Reason: string;
-  Remedy: string;
-}
+import type { Finding } from "./finding.js";
 
-export interface Finding {
+export interface Evaluated {
   State: string;
-  Problem: Problem | null;
+  Problem: Finding | null;
 }
 
-export interface Member extends Finding {
+export interface Member extends Evaluated {
   Node: string;
   Address: string;
   WANAddress?: string;
   Leader?: boolean;
 }
 
-export interface Replication extends Finding {
+export interface Replication extends Evaluated {
   Kind: string;
   LagRows: number | null;
 }
 
-export interface Datacenter extends Finding {
+export interface Datacenter extends Evaluated {
   Name: string;
   View: string;
   AgeSeconds: number | null;
@@ -37,7 +31,7 @@ export interface Datacenter extends Finding {
   HasPeers: boolean;
 }
 
-export interface Link extends Finding {
+export interface Link extends Evaluated {
   From: string;
   To: string;
   RoundTripMS: number | null;
@@ -63,7 +57,7 @@ export interface Cause {
   ID: string;
   Title: string;
   State: string;
-  Problem: Problem;
+  Problem: Finding;
   Symptoms: string[];
   Links: string[];
 }
@@ -79,12 +73,11 @@ export interface Change {
 
 export interface History {
   Now: string;
-  Datacenters: { Name: string; View: string; Problem: Problem | null; LastSeen: string | null }[];
+  Datacenters: { Name: string; View: string; Problem: Finding | null; LastSeen: string | null }[];
   Events: Change[];
 }
 
-export interface Hop extends Problem {
-  Datacenter: string;
+export interface Hop extends Finding {
   Verdict: string;
   Details: string[];
 }
@@ -151,7 +144,7 @@ export interface ServersReport {
     Last: { Location: string; Node: string; SizeBytes: number } | null;
     AgeSeconds: number | null;
   } | null;
-  Advice: { Severity: string; Cause: string; Node: string; Reason: string; Remedy: string }[];
+  Advice: Finding[];
   Servers: Server[];
 }
 
@@ -195,13 +188,6 @@ export interface MachineList {
   Complete: boolean;
 }
 
-export interface PeerProblem {
-  Cause: string;
-  Health: string;
-  Reason: string;
-  Remedy: string;
-}
-
 export interface Peer {
   Name: string;
   Health: string;
@@ -213,10 +199,10 @@ export interface Peer {
   TrustDomain: string;
   Imported: string[];
   Exported: string[];
-  Problems: PeerProblem[];
+  Problems: Finding[];
 }
 
 export interface PeeringReport {
   Peers: Peer[];
-  Problems: PeerProblem[];
+  Problems: Finding[];
 }

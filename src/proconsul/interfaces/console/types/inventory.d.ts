@@ -1,11 +1,6 @@
 /** The fields that the console reads about services, losses, certificates and rights in all datacenters. */
 
-export interface Remark {
-  Datacenter: string;
-  Cause: string;
-  Reason: string;
-  Remedy: string;
-}
+import type { Finding } from "./finding.js";
 
 export interface ServiceRow {
   Name: string;
@@ -50,7 +45,7 @@ export interface LinkRoute {
 export interface Prediction {
   Verdict: string;
   Quorums: { Datacenter: string; Voters: number; Needed: number; After: number; Lost: boolean }[];
-  Consequences: Remark[];
+  Consequences: Finding[];
   Links?: { From: string; To: string; Before: LinkRoute; After: LinkRoute | null }[];
   Services: {
     Name: string;
@@ -69,7 +64,7 @@ export interface Prediction {
     Outcome: string;
     After: Target | null;
   }[];
-  Gaps: Remark[];
+  Gaps: Finding[];
 }
 
 export interface Impact {
@@ -81,7 +76,7 @@ export interface Impact {
     DestinationDatacenter: string;
     FailsOverTo: string;
   }[];
-  Gaps: (Remark & { Cause: string })[];
+  Gaps: Finding[];
 }
 
 export interface Certificate {
@@ -93,7 +88,7 @@ export interface Certificate {
   ValidFrom: string;
   ValidUntil: string;
   Status: string;
-  Remedy: string;
+  Problem: Finding | null;
   Datacenters: string[];
   Holders: string[];
   HolderCount: number;
@@ -111,7 +106,7 @@ export interface Rotation {
 export interface CertificateList {
   Certificates: Certificate[];
   Rotation: Rotation[];
-  Gaps: Remark[];
+  Gaps: Finding[];
 }
 
 export interface Rule {

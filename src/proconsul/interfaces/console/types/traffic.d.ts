@@ -1,6 +1,7 @@
 /** The measured calls, and the graph of services that the console makes of them. */
 
-import type { InstanceSummary, Remark } from "./inventory.js";
+import type { Finding } from "./finding.js";
+import type { InstanceSummary } from "./inventory.js";
 
 /** One result of a query to Prometheus. */
 export interface Sample {
@@ -39,7 +40,7 @@ export interface MeasuredCall extends Measures {
 export interface TrafficReport {
   Calls: MeasuredCall[];
   Measured: { Service: string; Datacenter: string }[];
-  Gaps: Remark[];
+  Gaps: Finding[];
 }
 
 /** A service in one datacenter. */

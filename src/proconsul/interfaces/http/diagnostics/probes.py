@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from msgspec import UNSET, json
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from msgspec import UNSET, DecodeError, json
+from msgspec.structs import replace
+
+from proconsul.domain.base import prepared
+from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
@@ -68,15 +74,25 @@ async def links(api: HttpApi, req: ApiRequest) -> Response:
         towards=_name(req, "towards"),
         neighbours_only="neighbours" in req.params,
     )
-    report = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
-    return api.json(req, json.decode(report.document))
+    response = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
+    await load("proconsul.federation.status.summary")
+    from proconsul.federation.status.reports import ProbeReport
+    from proconsul.federation.status.summary import with_severities
+
+    with _decoding():
+        report = json.decode(response.document, type=prepared(ProbeReport))
+    return api.json(req, replace(report, status=with_severities(report.status)))
 
 
 async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
     """Diagnoses the cluster peerings of a datacenter."""
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
-    report = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
-    return api.json(req, json.decode(report.document))
+    response = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
+    await load("proconsul.peering.status.document")
+    from proconsul.peering.status.document import decode_peering
+
+    with _decoding():
+        return api.json(req, decode_peering(response))
 
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:
@@ -104,6 +120,14 @@ async def _operator_token(api: HttpApi, req: ApiRequest) -> str:
     await api.agent.require_verifiable(token)
     await api.agent.access.require_operator_read(token)
     return token
+
+
+@contextmanager
+def _decoding() -> Iterator[None]:
+    try:
+        yield
+    except DecodeError as error:
+        raise DomainError(f"the server's report cannot be read: {error}") from None
 
 
 def _name(req: ApiRequest, parameter: str) -> str:

@@ -44,6 +44,7 @@ _PUBLIC_NAMES = {
     "CheckServiceNode": "ServiceEntry",
     "CheckType": "ServiceCheckDefinition",
     "Export": "ServiceExport",
+    "FindingRow": "Finding",
     "Import": "ServiceImport",
     "Overview": "ServersReport",
     "Path": "CallPath",

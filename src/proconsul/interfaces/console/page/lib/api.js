@@ -12,7 +12,7 @@ export class ApiError extends Error {
    * @param {string} message
    */
   constructor(status, message) {
-    super(message.replace(/^Bad request: /, ""));
+    super(message);
     this.status = status;
     this.isAgentGone = [0, 502, 504].includes(status);
     this.isDenied = status === 403;

@@ -84,3 +84,11 @@ export function shortened(text, length) {
 export function someNames(names, shownMax = 5) {
   return names.slice(0, shownMax).join(", ") + (names.length > shownMax ? ` and ${names.length - shownMax} more` : "");
 }
+
+/**
+ * Returns a clause with a capital letter and a full stop.
+ * @param {string} clause
+ */
+export function sentence(clause) {
+  return `${clause.charAt(0).toUpperCase()}${clause.slice(1)}${/[.?]$/.test(clause) ? "" : "."}`;
+}

@@ -84,7 +84,6 @@ export async function changeLock(verb, { Key, Value, Flags, ModifyIndex }, dc, s
     await request("PUT", "txn", { dc }, { body });
   } catch (error) {
     if (!(error instanceof ApiError) || error.status !== 409) throw error;
-    const reason = JSON.parse(error.message).Errors[0].What;
-    throw new ApiError(reason.includes("Permission denied") ? 403 : 409, reason);
+    throw new ApiError(error.status, JSON.parse(error.message).Errors[0].What);
   }
 }

@@ -1,13 +1,13 @@
 /** The boxes of which all screens consist. */
 
-import { count } from "../lib/format.js";
+import { count, sentence } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { alternativesOf, isCommand } from "../lib/remedy-steps.js";
 import { screenName } from "../lib/route.js";
 import { copyable } from "./copy.js";
 import { icon, toneOf } from "./icons.js";
 import { mayOpen } from "./permissions.js";
 
+/** @import {Step} from "../../types/finding.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "./icons.js" */
 
@@ -92,28 +92,34 @@ export function prose(text) {
 
 /**
  * Shows the likeliest step of a remedy, and folds the others.
- * @param {string | undefined} text
+ * @param {Step[] | undefined} steps Neighbours with the same condition form one alternative.
  */
-export function remedy(text) {
-  if (!text) return "";
-  const [[first, ...next], ...others] = alternativesOf(text);
-  const label = [next.length && count(next.length, "more step"), others.length && count(others.length, "alternative")];
-  const rest = [...next, ...others.flat()].map((sentence) => html`<p>${step(sentence)}</p>`);
+export function remedy(steps) {
+  if (!steps?.length) return "";
+  const continues = steps.map(({ Condition }, at) => Condition === steps[at - 1]?.Condition);
+  const [first, ...rest] = steps.map((step, at) => stepView(step, continues[at]));
+  const next = [...continues.slice(1), false].indexOf(false);
+  const others = continues.filter((value) => !value).length - 1;
+  const label = [next && count(next, "more step"), others && count(others, "alternative")];
+  const paragraphs = rest.map((view) => html`<p>${view}</p>`);
   return html`
     <div class="remedy">
-      <p><b>What to do:</b> ${step(first)}</p>
-      ${rest.length > 0 && folded(label.filter(Boolean).join(" and "), rest)}
+      <p><b>What to do:</b> ${first}</p>
+      ${rest.length > 0 && folded(label.filter(Boolean).join(" and "), paragraphs)}
     </div>`;
 }
 
 /**
  * Shows a sentence with a button for each command. A full stop after a wide box would get a line of its own.
- * @param {string} sentence
+ * @param {Step} step
+ * @param {boolean} continues True if it follows a step with the same condition.
  */
-function step(sentence) {
-  return sentence.split("`").map((part, at, parts) => {
-    if (at % 2) return isCommand(part) ? copyable(part) : html`<code>${part}</code>`;
-    return at && isCommand(parts[at - 1]) && part === "." ? "" : part;
+function stepView({ Condition, What, Commands }, continues) {
+  const lead = continues ? "Then " : Condition && `If ${Condition}: `;
+  const parts = sentence(lead + What).split("`");
+  return parts.map((part, at) => {
+    if (at % 2) return Commands.includes(part) ? copyable(part) : html`<code>${part}</code>`;
+    return part === "." && Commands.includes(parts[at - 1]) ? "" : part;
   });
 }
 

@@ -10,7 +10,7 @@ import { mayOpen, readsAll } from "./permissions.js";
 import { agentFeed } from "./reads.js";
 import { askForToken } from "./sign-in.js";
 
-/** @import {Remark} from "../../types/inventory.js" */
+/** @import {Finding} from "../../types/finding.js" */
 /** @import {ApiError} from "../lib/api.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Feed} from "../lib/live.js" */
@@ -129,7 +129,7 @@ function failure(feed, error) {
 
 /**
  * Says which parts of a report on all datacenters are missing. A token with few permissions is no fault.
- * @param {Remark[]} gaps
+ * @param {Finding[]} gaps
  */
 export function gapNotices(gaps) {
   const alike = Map.groupBy(gaps, ({ Cause, Reason }) => (Cause === "unreachable" ? Cause : Reason));
@@ -139,7 +139,7 @@ export function gapNotices(gaps) {
     if (gap.Cause === "offline") return offlineNotice(names);
     return notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${someNames(names)} is incomplete`, [
       gap.Cause === "unreachable" ? `${names.length > 1 ? "Their" : "Its"} servers do not answer.` : prose(gap.Reason),
-      remedy(gap.Remedy),
+      remedy(gap.Steps),
       gap.Cause === "unreachable" && [outageLinks(gap.Datacenter), rawError({ message: gap.Reason })],
     ]);
   });

@@ -52,7 +52,7 @@ export function causes({ Causes, Datacenters, State }, detailedMax = DETAILED_MA
  */
 function peerCauses(dc) {
   return (peeringFeed(dc).value?.Peers ?? []).flatMap(({ Name, Problems }) => {
-    const problem = Problems.find(({ Health }) => Health !== "degraded");
+    const problem = Problems.find(({ Severity }) => Severity !== "warning");
     const footer = html`<p>${anchor(link("peers", { dc, peer: Name }), "Show the peer")}</p>`;
     return problem ? [peerCause(problem, `Peer ${Name} of ${dc}: ${title(problem.Cause)}`, footer)] : [];
   });
@@ -70,7 +70,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
     <details key=${ID} class="cause" open=${isDetailed} ontoggle=${toggle}>
       <summary>${marked(State === "works" ? "note" : State, Title)}</summary>
       <p>${prose(Problem.Reason)}</p>
-      ${remedy(Problem.Remedy)}
+      ${remedy(Problem.Steps)}
       ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
       ${Links.length > 0 && (isDetailed || ID === opened) && html`<div class="impact">${impact(steady(ID, Links))}</div>`}
       ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}

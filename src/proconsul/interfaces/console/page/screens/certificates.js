@@ -59,7 +59,7 @@ function warnings(all) {
     const verb = first.Status === "expired" ? "expired" : "expires";
     const fault = first.Status === "not-yet-valid" ? "is not yet valid" : `${verb} ${relative(first.ValidUntil)}`;
     const rest = others.length ? `, followed by ${count(others.length, "other")} of its kind` : "";
-    return notice(TONES[first.Status], `${first.Name} ${fault}${rest}`, remedy(first.Remedy));
+    return notice(TONES[first.Status], `${first.Name} ${fault}${rest}`, remedy(first.Problem?.Steps));
   });
 }
 

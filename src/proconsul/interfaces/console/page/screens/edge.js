@@ -13,7 +13,8 @@ import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { pathReport } from "./path-test.js";
 
-/** @import {EdgeGateway, EdgeListener, EdgeProblem, EdgeReport, EdgeRoute, SiteCertificate} from "../../types/edge.js" */
+/** @import {EdgeGateway, EdgeListener, EdgeReport, EdgeRoute, SiteCertificate} from "../../types/edge.js" */
+/** @import {Finding} from "../../types/finding.js" */
 /** @import {TrafficReport} from "../../types/traffic.js" */
 
 const READ = `${CATALOG_READ} on all names`;
@@ -76,7 +77,7 @@ function overview(report) {
   if (!Gateways.length && !Problems.length && !Gaps.length)
     return statePage("federation", "Nothing is published", "Begin with `proconsul setup -role edge`.");
   // A reason may quote a CA or a check, so it is not searched for commands.
-  const notices = Problems.map(({ Severity, Reason, Remedy }) => notice(toneOf(Severity), Reason, remedy(Remedy)));
+  const notices = Problems.map(({ Severity, Reason, Steps }) => notice(toneOf(Severity), Reason, remedy(Steps)));
   const rest = notices.slice(NOTICES_MAX);
   return [
     gapNotices(Gaps),
@@ -128,7 +129,7 @@ function entryLink({ Kind, Name }) {
 
 /**
  * Returns the worst severity among the problems of a thing, if it has any.
- * @param {EdgeProblem[]} problems
+ * @param {Finding[]} problems
  * @param {string[]} kinds
  * @param {string} name
  */

@@ -72,7 +72,7 @@ function fewSites(matrix, chosen) {
 /** @param {Matrix} matrix @param {Datacenter} chosen */
 function manySites(matrix, chosen) {
   const { Problem } = chosen;
-  const problem = Problem && html`<div class="padded"><p>${prose(Problem.Reason)}</p>${remedy(Problem.Remedy)}</div>`;
+  const problem = Problem && html`<div class="padded"><p>${prose(Problem.Reason)}</p>${remedy(Problem.Steps)}</div>`;
   return html`
     <div class="with-aside many-sites">
       <div class="card canvas">${siteMap(matrix, chosen.Name)}</div>

@@ -130,7 +130,7 @@ function result(from, to) {
 export function pathReport(feed, rights, source, destination) {
   return answered(feed, rights, ({ Verdict, Problem, Paths, Caveat }) => {
     const details = Problem
-      ? [prose(Problem.Reason), remedy(Problem.Remedy)]
+      ? [prose(Problem.Reason), remedy(Problem.Steps)]
       : [`Tested ${relative(feed.answeredAtMs)}. `, prose(Caveat)];
     const unused = Paths.filter(({ Role }) => UNUSED[Role]);
     return [
@@ -156,14 +156,14 @@ function pathCard({ Target, Verdict, Role, Hops }, position, problem) {
 }
 
 /** @param {Hop} step @param {Hop | null} problem */
-function hop({ Hop, Datacenter, Verdict, Reason, Remedy, Details }, problem) {
+function hop({ Hop, Datacenter, Verdict, Reason, Steps, Details }, problem) {
   return html`
     <li>
       <strong>${marked(Verdict, title(Hop))}</strong>
       <div>
         <p>${prose(Reason)}</p>
         ${Details.map((line) => html`<p class="muted mono">${line}</p>`)}
-        ${Remedy !== problem?.Remedy && remedy(Remedy)}
+        ${JSON.stringify(Steps) !== JSON.stringify(problem?.Steps) && remedy(Steps)}
       </div>
       <span class="muted wide">${Datacenter}</span>
     </li>`;

@@ -1,7 +1,7 @@
 /** The cluster peerings of a datacenter: what they share, what is wrong with them, and what to do. */
 
 import { path, send } from "../lib/api.js";
-import { count, date, relative, title } from "../lib/format.js";
+import { count, date, relative, sentence, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, textField } from "../parts/controls.js";
@@ -13,7 +13,8 @@ import { peeringFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Peer, PeerProblem, PeeringReport} from "../../types/federation.js" */
+/** @import {Peer, PeeringReport} from "../../types/federation.js" */
+/** @import {Finding} from "../../types/finding.js" */
 /** @import {View} from "../lib/html.js" */
 
 const READ = '`peering = "read"`';
@@ -77,25 +78,20 @@ function details(peer, dc) {
   );
 }
 
-/** @param {PeerProblem} problem */
+/** @param {Finding} problem */
 function causeOf(problem) {
   return peerCause(problem, title(problem.Cause));
 }
 
-/** @param {PeerProblem} problem @param {string} headline @param {View} [footer] */
-export function peerCause({ Health, Reason, Remedy }, headline, footer) {
+/** @param {Finding} problem @param {string} headline @param {View} [footer] */
+export function peerCause({ Severity, Reason, Steps }, headline, footer) {
   return html`
-    <details key=${headline} class="cause" open=${Health !== "degraded"}>
-      <summary>${marked(Health, headline)}</summary>
+    <details key=${headline} class="cause" open=${Severity !== "warning"}>
+      <summary>${marked(Severity, headline)}</summary>
       <p>${prose(sentence(Reason))}</p>
-      ${remedy(sentence(Remedy))}
+      ${remedy(Steps)}
       ${footer}
     </details>`;
-}
-
-/** @param {string} clause */
-function sentence(clause) {
-  return `${clause.charAt(0).toUpperCase()}${clause.slice(1)}.`;
 }
 
 /** @param {string} name */

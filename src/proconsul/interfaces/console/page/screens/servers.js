@@ -35,7 +35,7 @@ function overview(report) {
   ];
   return html`
     ${View === "live" && quorum(report)}
-    ${Advice.map(({ Severity, Reason, Remedy }) => notice(toneOf(Severity), prose(Reason), [remedy(Remedy), outage]))}
+    ${Advice.map(({ Severity, Reason, Steps }) => notice(toneOf(Severity), prose(Reason), [remedy(Steps), outage]))}
     ${View === "live" && snapshots(report)}
     <div class="tiles">
       ${Servers.map((server) => serverCard(server, Datacenter, View === "live"))}

@@ -16,7 +16,8 @@ import { editIntention, intentionTable } from "./intentions.js";
 import { podColumns } from "./nodes.js";
 
 /** @import {Check, Instance} from "../../types/consul.js" */
-/** @import {Call, Remark} from "../../types/inventory.js" */
+/** @import {Call} from "../../types/inventory.js" */
+/** @import {Finding} from "../../types/finding.js" */
 /** @import {Column} from "../parts/table.js" */
 /** @import {Feed} from "../lib/live.js" */
 
@@ -48,7 +49,7 @@ export function service(name) {
 
 /** @param {string} name */
 function calls(name) {
-  /** @type {Feed<{Calls: Call[], Gaps: Remark[]}>} */
+  /** @type {Feed<{Calls: Call[], Gaps: Finding[]}>} */
   const feed = poll("internal/federation/calls", { service: name }, { everyMs: 10_000 });
   return answered(feed, CATALOG_READ, ({ Calls, Gaps }) => {
     const incoming = Calls.filter(({ Source }) => Source !== name);

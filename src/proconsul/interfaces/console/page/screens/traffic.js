@@ -16,7 +16,8 @@ import { table } from "../parts/table.js";
 import { localReplies } from "./edge.js";
 import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.js";
 
-/** @import {Call, Remark, ServiceList} from "../../types/inventory.js" */
+/** @import {Call, ServiceList} from "../../types/inventory.js" */
+/** @import {Finding} from "../../types/finding.js" */
 /** @import {Edge, Measures, Sample, TrafficReport, Vertex} from "../../types/traffic.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Column} from "../parts/table.js" */
@@ -49,7 +50,7 @@ export function traffic() {
   const [period] = PERIODS.find(([value]) => hasHistory && value === parameter("period")) ?? PERIODS[0];
   /** @type {Feed<Metrics>} The agents read their proxies only while this is polled. */
   const metrics = period ? samplesFeed(period) : poll("internal/mesh/traffic");
-  /** @type {Feed<{Calls: Call[], Gaps: Remark[]}>} */
+  /** @type {Feed<{Calls: Call[], Gaps: Finding[]}>} */
   const calls = poll("internal/federation/calls", {}, { everyMs: CALLS_EVERY_MS, retryMs: CALLS_EVERY_MS });
   const summary = focus
     ? anchor(linkWith({ service: "", reach: "" }), "← All traffic")
@@ -78,13 +79,13 @@ export function traffic() {
 
 /**
  * The proxies without figures share one notice, because some kinds never have any.
- * @param {Remark[]} gaps
+ * @param {Finding[]} gaps
  */
 function missingParts(gaps) {
   const ofProxies = gaps.filter(({ Cause }) => Cause.startsWith("traffic-"));
   const places = [...new Set(ofProxies.map(({ Datacenter }) => Datacenter))];
   const where = places.length > 3 ? count(places.length, "datacenter") : places.join(", ");
-  const reasons = ofProxies.map((gap) => html`<p><b>${gap.Datacenter}:</b> ${gap.Reason}</p>${remedy(gap.Remedy)}`);
+  const reasons = ofProxies.map((gap) => html`<p><b>${gap.Datacenter}:</b> ${gap.Reason}</p>${remedy(gap.Steps)}`);
   return [
     gapNotices(gaps.filter((gap) => !ofProxies.includes(gap))),
     places.length > 0 &&
@@ -94,11 +95,11 @@ function missingParts(gaps) {
 
 /**
  * Returns each gap once. If a datacenter is unreachable, its other gaps are left out.
- * @param {Remark[]} gaps
+ * @param {Finding[]} gaps
  */
 function distinctGaps(gaps) {
   // Calls by prepared queries that the token may not read have gaps of their own.
-  const relevant = gaps.filter(({ Remedy }) => !Remedy.includes("query_prefix"));
+  const relevant = gaps.filter(({ Kind }) => Kind !== "query");
   return [...Map.groupBy(relevant, ({ Datacenter }) => Datacenter).values()].flatMap(
     (own) =>
       own.find(({ Cause }) => Cause === "unreachable") ?? [...new Map(own.map((gap) => [gap.Reason, gap])).values()],
@@ -164,8 +165,10 @@ function metricsNotice({ edges, report }, error, isHistory) {
   if (!missing.length) return "";
   const [{ service, datacenter }, ...others] = missing;
   const more = others.length ? ` and ${count(others.length, "other caller")}` : "";
+  const command = "proconsul mesh scrape-config";
+  const What = `give Prometheus the configuration that this prints: \`${command}\``;
   const advice = isHistory
-    ? remedy("Give Prometheus the configuration that this prints: `proconsul mesh scrape-config`")
+    ? remedy([{ Condition: "", What, Commands: [command] }])
     : prose("Only a running Envoy that `proconsul connect envoy` has started beside an agent is measured.");
   return notice("unknown", `There are no figures for ${service} in ${datacenter}${more}`, advice);
 }

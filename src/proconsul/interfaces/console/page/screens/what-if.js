@@ -176,8 +176,8 @@ function consequences({ Consequences }) {
   return html`
     <ul class="rows">
       ${Consequences.map(
-        ({ Datacenter, Reason, Remedy }) => html`
-        <li><strong>${Datacenter}</strong><p>${prose(Reason)}</p>${remedy(Remedy)}</li>`,
+        ({ Datacenter, Reason, Steps }) => html`
+        <li><strong>${Datacenter}</strong><p>${prose(Reason)}</p>${remedy(Steps)}</li>`,
       )}
     </ul>`;
 }

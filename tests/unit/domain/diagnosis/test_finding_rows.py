@@ -1,0 +1,105 @@
+"""The JSON form of a finding, in the HTTP API and between releases."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from msgspec import convert, to_builtins
+from msgspec.structs import replace
+
+from proconsul.client import models
+from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.federation.remedies import Step, investigate, restart_agent, run
+from proconsul.domain.federation.states import ServerReport
+from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary, ServerProbe
+from proconsul.federation.status.summary import with_severities
+from proconsul.peering.status.document import decode_peering, encode_peering
+from proconsul.rpc import methods
+from proconsul.rpc.to_branch.reports import checked_report
+
+PROBLEM_OF_0_2_0 = {
+    "Cause": "secret-refused",
+    "Part": "stream",
+    "Health": "degraded",
+    "Reason": "it refuses",
+    "Remedy": "on s1, run `proconsul reload`",
+    "Steps": [{"Action": "run", "Nodes": ["s1"], "Argv": ["proconsul", "reload"]}],
+}
+
+
+def peering_response(**changes: object) -> ServerReport:
+    problems = {"Problems": [PROBLEM_OF_0_2_0 | changes]}
+    peer = {"Name": "acme", "Health": "fails", "Role": "dialer", "Connected": False}
+    return ServerReport(json.dumps({"Peers": [peer | problems]} | problems))
+
+
+def test_every_type_of_the_api_with_a_cause_or_a_remedy_has_the_fields_of_a_finding() -> None:
+    fields = {name: set(getattr(models, name).__annotations__) for name in models._MODULES}
+    others = [
+        name
+        for name, own in fields.items()
+        if own & {"cause", "remedy"} and not own >= fields["Finding"]
+    ]
+    assert others == ["SnapshotsReport"]  # It is the evidence for a finding in the same response.
+
+
+def test_a_step_says_where_and_what_and_has_its_command() -> None:
+    (step,) = to_builtins(run("dc2", "services", "add", "a; b"))
+    assert step["Where"] == "a server of dc2"
+    assert step["What"] == "on a server of dc2, run `proconsul services add 'a; b'`"
+    assert step["Commands"] == ("proconsul services add 'a; b'",)
+
+
+def test_every_declared_step_is_described() -> None:
+    assert all(step.what for cause in CAUSES for step in cause.remedy)
+
+
+def test_a_copied_or_received_step_is_described_again() -> None:
+    (step,) = restart_agent("dc2", ["s1"])
+    assert replace(step, nodes=("s2",)).where == "s2"
+    assert convert(to_builtins(step) | {"Commands": ["reboot"]}, Step) == step
+
+
+def test_a_name_adds_no_command() -> None:
+    (step,) = restart_agent("dc2", ["s1`proconsul leave`"])
+    assert step.commands == ("systemctl restart proconsul",)
+    (step,) = investigate("set `ports`, and run `proconsul a; reboot` or `proconsul reload`")
+    assert step.commands == ("proconsul reload",)
+
+
+def test_a_failed_probe_gets_the_severity_of_its_position() -> None:
+    code = routes.SERVER_UNREACHABLE.code
+    sent = DatacenterProbe(
+        datacenter="dc2",
+        reachable=True,
+        problems=(Probe(cause=code, fault="gateway/dc2", severity=Severity.NOTE),),
+        servers=(ServerProbe(cause=code, fault="servers/dc2"),),
+    )
+    (row,) = with_severities(ProbeSummary("s1", "dc1", (sent,))).datacenters
+    severities = [probe.severity for probe in (row, *row.problems, *row.servers)]
+    assert severities == [None, "critical", "warning"]
+
+
+@pytest.mark.parametrize(
+    ("health", "severity"), [("degraded", "warning"), ("unknown", "unknown"), ("fails", "critical")]
+)
+def test_the_report_on_peers_is_exchanged_with_release_0_2_0(health: str, severity: str) -> None:
+    report = decode_peering(peering_response(Health=health))
+    for row in (*report.problems, *report.peers[0].problems):
+        assert row.severity == severity
+        assert row.steps[0].commands == ("proconsul reload",)
+    sent = json.loads(encode_peering(report).document)
+    for problem in (*sent["Problems"], *sent["Peers"][0]["Problems"]):
+        assert problem.keys() >= PROBLEM_OF_0_2_0.keys()
+        assert problem["Health"] == health
+
+
+def test_a_branch_supplies_no_command() -> None:
+    step = {"Action": "later", "What": "`reboot`", "Commands": ["reboot"]}
+    response = peering_response(Remedy="`reboot`", Steps=[step])
+    assert decode_peering(response).problems[0].steps[0].commands == ("reboot",)
+    checked = checked_report(methods.INTERNAL_PEERING_STATUS, response, "shop1")
+    assert decode_peering(checked).problems[0].steps[0].commands == ("proconsul federation status",)
