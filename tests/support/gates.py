@@ -13,11 +13,19 @@ from proconsul.rpc.table import Method
 class GivenFacts:
     """A server without the managed CA or verified names, whose condition a test may replace."""
 
+    datacenter = "dc1"
+
     def __init__(self, **condition: Any) -> None:
         self.state = ServerCondition(**condition)
 
     def condition(self) -> ServerCondition:
         return self.state
+
+    def has_agent(self, node: str) -> bool:
+        return False
+
+    def auth_method_type(self, name: str) -> str:
+        return ""
 
     def sender(self, method: Method, peer: PeerInfo, branch: str, stage: CallStage) -> CallSender:
         return CallSender(is_server=True, is_listed=True, branch=branch)

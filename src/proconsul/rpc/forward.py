@@ -551,7 +551,9 @@ class Forwarder:
                 self._gate.forward(method, is_local=source is None)
             try:
                 writes_here = is_ours and not method.is_read
-                if writes_here and (held := self._gate.hold(method, is_local=source is None)):
+                if writes_here and (
+                    held := self._gate.hold(method, request, is_local=source is None)
+                ):
                     await held
                     give_up = 0.0
                     continue

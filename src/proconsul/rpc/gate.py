@@ -16,7 +16,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.methods.streams import STREAM
 from proconsul.rpc.policy import CallSender, CallStage, ServerCondition, Wait, decide
-from proconsul.rpc.table import BRANCH_SEPARATOR, Method
+from proconsul.rpc.table import BRANCH_SEPARATOR, Method, UrgencyFacts
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -28,8 +28,8 @@ _RECEIVED = CallSender()
 """Stands for any sender from the network that has passed `CallGate.receive`."""
 
 
-class GateFacts(Protocol):
-    """Observes the server and the senders of calls. Neither method blocks."""
+class GateFacts(UrgencyFacts, Protocol):
+    """Observes the server and the senders of calls. No method blocks."""
 
     def condition(self) -> ServerCondition: ...
 
@@ -93,16 +93,19 @@ class CallGate:
             state = replace(state, is_deposed=True)
         enforce(method, _THIS_PROCESS if is_local else _RECEIVED, state, CallStage.FORWARD)
 
-    def hold(self, method: Method, *, is_local: bool) -> Awaitable[None] | None:
+    def hold(self, method: Method, request: object, *, is_local: bool) -> Awaitable[None] | None:
         """Returns None if this server may handle the call now, and otherwise what it has to await."""
         sender = _THIS_PROCESS if is_local else _RECEIVED
-        if enforce(method, sender, self._facts.condition(), CallStage.HANDLE) is None:
+        state = self._facts.condition()
+        if state.may_be_replaced and method.is_urgent(request, self._facts):
+            sender = replace(sender, is_urgent=True)
+        if enforce(method, sender, state, CallStage.HANDLE) is None:
             return None
         return self._wait(method, sender)
 
     async def handle(self, method: Method) -> None:
         """Returns once this process may carry out a write that is not an RPC."""
-        if (held := self.hold(method, is_local=True)) is not None:
+        if (held := self.hold(method, None, is_local=True)) is not None:
             await held
 
     def handle_now(self, method: Method) -> None:

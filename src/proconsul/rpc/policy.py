@@ -50,6 +50,8 @@ class CallSender(Struct, frozen=True, gc=False):
     exclusion: str = ""
     """Describes the sender if the record excludes it, as after a revocation."""
     branch: str = ""
+    is_urgent: bool = False
+    """True if its request satisfies `Method.is_urgent`."""
 
 
 class ServerCondition(Struct, frozen=True, gc=False):
@@ -89,7 +91,8 @@ def decide(
     """Returns None to serve the call, `Wait`, or the error with which to refuse it."""
     if stage is CallStage.HANDLE:
         # An empty primary can have no gateway, so it would wait in vain.
-        must_confirm = state.may_be_replaced and method.is_protected and not state.emptiness
+        can_wait = not (state.emptiness or sender.is_urgent)
+        must_confirm = state.may_be_replaced and method.is_protected and can_wait
         return _unfit_state(method, sender, state) or (Wait(None) if must_confirm else None)
     if stage is CallStage.RECEIVE:
         return _forbidden(method, sender) or _unfit_state(method, sender, state)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import Enum, auto
-from typing import Any, Generic
+from typing import Any, Generic, Protocol
 
 from msgspec import Struct
 from typing_extensions import TypeForm, TypeVar, override
@@ -115,6 +115,17 @@ class BranchAccess(Struct, frozen=True):
     """True if the branch's servers forward it for any local caller. Otherwise only they may call it."""
 
 
+class UrgencyFacts(Protocol):
+    """What the rules in `rpc.urgency` may read of a server's state. Nothing blocks."""
+
+    @property
+    def datacenter(self) -> str: ...
+
+    def has_agent(self, node: str) -> bool: ...
+
+    def auth_method_type(self, name: str) -> str: ...
+
+
 class Empty(GoStruct, frozen=True, gc=False):
     """Go's `struct{}`."""
 
@@ -156,7 +167,9 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     """False if a server responds even while its datacenter recovers from the loss of its state."""
     is_protected: bool = False
     """True if a replaced server refuses it, and one that may be replaced lets it wait. Exempt a write only
-    if a successor would miss nothing, or if it is needed to start a gateway or to change the leader."""
+    if a successor would miss nothing, or if it is needed to change the leader."""
+    is_urgent: Callable[[Any, UrgencyFacts], bool] = lambda _request, _facts: False
+    """Returns True for a protected request that does not wait. A replaced server still refuses it."""
     awaits_recovery: bool = False
     """True if it is refused after `setup -from-snapshot`, until the other datacenters have responded."""
     refills_state: bool = False

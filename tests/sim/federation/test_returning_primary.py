@@ -41,7 +41,13 @@ def start(federation: Federation, server: Machine) -> None:
 
 
 @pytest.mark.parametrize(
-    "write", ["denial", pytest.param("deletion", marks=pytest.mark.slow), "restore"]
+    "write",
+    [
+        "denial",
+        "restore",
+        "registration",
+        *(pytest.param(name, marks=pytest.mark.slow) for name in ("deletion", "invitation")),
+    ],
 )
 @starts_from(two_datacenters)
 def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write: str) -> None:
@@ -49,6 +55,8 @@ def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write:
     accessor = old.put("/v1/acl/token", {})["AccessorID"]
     request = {
         "denial": DENIAL,
+        "registration": ("PUT", "/v1/catalog/register", {"Node": "rds", "Address": "10.9.9.9"}),
+        "invitation": ("PUT", "/v1/operator/federation/invitation", {"Datacenter": "dc3"}),
         "deletion": ("DELETE", f"/v1/acl/token/{accessor}", b""),
         "restore": ("PUT", "/v1/snapshot", Path(federation.snapshot("dc1")).read_bytes()),
     }[write]

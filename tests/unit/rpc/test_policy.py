@@ -19,18 +19,17 @@ ALL = [*METHODS.values(), STREAM, SNAPSHOT_RESTORE, PEERING_SECRET]
 ENROLMENT = {
     "Invitation.Create", "Invitation.Redeem", "Machines.ClaimTokens", "Machines.ReturnTokens",
 }  # fmt: skip
-UNPROTECTED = ENROLMENT | {
-    # A gateway needs these before the server can reach another datacenter.
-    "ACL.Login", "AgentCA.Readmit", "AgentCA.Renew", "AgentCA.SignIntermediate", "AutoConfig.Enrol",
-    "AutoConfig.InitialConfiguration", "AutoConfig.Request", "AutoEncrypt.Sign", "Catalog.Deregister",
-    "Catalog.Register", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "Enrolment.GossipKeys",
-    "FederationState.Apply",
+UNPROTECTED = {
+    # A gateway needs these before the server can reach another datacenter. Agents repeat them.
+    "AgentCA.Readmit", "AgentCA.Renew", "AgentCA.SignIntermediate", "AutoConfig.Enrol",
+    "AutoConfig.InitialConfiguration", "AutoConfig.Request", "AutoEncrypt.Sign", "ConnectCA.Sign",
+    "ConnectCA.SignIntermediate", "Enrolment.GossipKeys", "FederationState.Apply",
     # These take a revoked leader out of Raft.
     "Operator.RaftRemovePeerByAddress", "Operator.RaftRemovePeerByID", "Operator.TransferLeader",
     "Machines.Withdraw",
     # A successor would miss nothing of these.
     "ACL.ReplicationStatus", "Coordinate.Update", "Federation.CatchUp", "Internal.EventFire",
-    "Internal.KeyringOperation", "Internal.ReplicationProblems", "Session.Renew",
+    "Internal.KeyringOperation", "Internal.ReplicationProblems",
 }  # fmt: skip
 
 
@@ -54,6 +53,7 @@ STATES = combinations(
 SENDERS = [
     CallSender(is_this_process=True),
     CallSender(),
+    CallSender(is_urgent=True),
     CallSender(is_server=True, is_listed=True),
     CallSender(is_listed=True, is_bystander=True),
     CallSender(is_server=True, is_listed=True, is_remote=True, is_bystander=True),
@@ -83,7 +83,7 @@ def objections(
         can_be_lost = not method.is_read and name not in UNPROTECTED
         if (can_be_lost and state.replacement) or lacks_state(method, sender, state):
             yield NoLeaderError
-        if can_be_lost and state.may_be_replaced and not state.emptiness:
+        if can_be_lost and state.may_be_replaced and not (state.emptiness or sender.is_urgent):
             yield from [Wait] * (stage is CallStage.HANDLE)
 
 

@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Collection
 
 from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
+from proconsul.domain.catalog.types import SERF_CHECK_ID
 from proconsul.domain.enrolment.machines import serves_federation
 from proconsul.domain.federation.generations import superseding
 from proconsul.domain.federation.membership import Membership
@@ -27,6 +28,7 @@ from proconsul.rpc.table import Access, Method
 from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
+from proconsul.state.table import AUTH_METHODS
 
 CONFIRM_S = 15.0
 """How long a leader waits for another datacenter after its start. It must also work without any."""
@@ -88,6 +90,21 @@ class ConditionObserver:
             is_bystander=bool(self._awaited) and self._is_bystander(peer),
             branch=branch,
         )
+
+    @property
+    def datacenter(self) -> str:
+        return self._context.datacenter
+
+    def has_agent(self, node: str) -> bool:
+        """Returns True for an enrolled machine of this datacenter, and for a member of its gossip pool."""
+        context = self._context
+        rows = lookup(context.membership.current.machines, by_name, (self.datacenter, node.lower()))
+        return bool(rows or context.store.catalog.check(node, SERF_CHECK_ID))
+
+    def auth_method_type(self, name: str) -> str:
+        """Returns "" for an unknown auth method."""
+        method = self._context.store.acl.by_name(AUTH_METHODS, name).value
+        return method.type if method else ""
 
     def _origin(self, peer: PeerInfo) -> CallSender:
         identity = self._context.config.identity

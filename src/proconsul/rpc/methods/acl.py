@@ -7,6 +7,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.legacy import ACL
+from proconsul.rpc import urgency
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, write
 
 # fmt: off
@@ -59,7 +60,8 @@ ACL_BINDING_RULE_DELETE = write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteR
     owner=Owner.DATACENTER, is_fenced=True, timer="consul.acl.bindingrule.delete")
 # The wait for the issuer must not delay a handover, so the handler enters the fence afterwards.
 ACL_LOGIN = write("ACL.Login", r.ACLLoginRequest, t.ACLToken,
-    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login", is_protected=False)
+    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login",
+    is_urgent=urgency.logs_pod_in)
 ACL_LOGOUT = write("ACL.Logout", r.ACLLogoutRequest, bool, owner=Owner.PRIMARY, timer="consul.acl.logout")
 # Not a read, because only the leader replicates. A stale response would be wrong.
 ACL_REPLICATION_STATUS = write("ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus,

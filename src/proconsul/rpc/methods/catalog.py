@@ -11,6 +11,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.branch_view import BranchLookupRequest
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.queries import types as q
+from proconsul.rpc import urgency
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
     BranchAccess,
@@ -24,9 +25,10 @@ from proconsul.rpc.table import (
 # fmt: off
 CATALOG_REGISTER = write("Catalog.Register", c.RegisterRequest, Empty,
     owner=Owner.DATACENTER, request_bytes_max=LARGE_REQUEST_BYTES_MAX, timer="consul.catalog.register",
-    is_protected=False)
+    is_urgent=urgency.registers_for_agent_or_gateway)
 CATALOG_DEREGISTER = write("Catalog.Deregister", c.DeregisterRequest, Empty,
-    owner=Owner.DATACENTER, timer="consul.catalog.deregister", is_protected=False)
+    owner=Owner.DATACENTER, timer="consul.catalog.deregister",
+    is_urgent=urgency.deregisters_for_agent)
 CATALOG_LIST_DATACENTERS = Method("Catalog.ListDatacenters",
     o.DatacentersRequest, list[str] | None, Routing.HERE, is_cacheable=True)
 CATALOG_LIST_NODES = Method("Catalog.ListNodes", o.DCSpecificRequest, c.IndexedNodes, is_cacheable=True,

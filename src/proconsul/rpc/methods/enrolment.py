@@ -14,6 +14,7 @@ from proconsul.domain.enrolment.initial_config import InitialRequest, InitialRes
 from proconsul.domain.federation import machines as ma
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.rpc import urgency
 from proconsul.rpc.table import Access, BranchAccess, Empty, Method, Owner, Routing, write
 
 # fmt: off
@@ -40,12 +41,13 @@ ENROLMENT_SITE = Method("Enrolment.Site", en.SiteRequest, en.Site)
 # `enrolment.issuer` routes invitations, grants and claims: to the primary, or within a branch.
 # They await no recovery, because a lost gateway has to be replaced first.
 INVITATION_CREATE = write("Invitation.Create", inv.InviteRequest, inv.InviteResponse,
-    owner=Owner.PRIMARY, is_protected=False, awaits_recovery=False)
+    owner=Owner.PRIMARY,
+    is_urgent=urgency.invites_own_gateway, awaits_recovery=False)
 INVITATION_LIST = Method("Invitation.List", o.DCSpecificRequest, inv.InvitationList)
 INVITATION_REDEEM = write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment,
     owner=Owner.PRIMARY, access=Access.ENROLMENT,
     branch=BranchAccess("Enrols a machine with an invitation that was made for the branch.", is_public=True),
-    is_protected=False, awaits_recovery=False)
+    is_urgent=urgency.enrols_gateway, awaits_recovery=False)
 INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool,
     owner=Owner.PRIMARY, awaits_recovery=False)
 
@@ -57,9 +59,11 @@ MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owne
     is_protected=False)
 MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)
 MACHINES_CLAIM_TOKENS = write("Machines.ClaimTokens", tc.TokenClaim, tc.ClaimResult,
-    owner=Owner.PRIMARY, is_protected=False, awaits_recovery=False)
+    owner=Owner.PRIMARY,
+    is_urgent=urgency.always, awaits_recovery=False)
 MACHINES_RETURN_TOKENS = write("Machines.ReturnTokens", tc.LostTokens, bool, Routing.PRIMARY,
-    owner=Owner.PRIMARY, is_protected=False, awaits_recovery=False)
+    owner=Owner.PRIMARY,
+    is_urgent=urgency.always, awaits_recovery=False)
 
 AGENT_CA_TRUST = Method("AgentCA.Trust", o.DCSpecificRequest, ac.TrustResponse)
 AGENT_CA_SERVERS = Method("AgentCA.Servers", Empty, dict[str, str], Routing.HERE, access=Access.INSECURE)

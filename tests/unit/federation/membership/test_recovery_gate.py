@@ -10,11 +10,16 @@ from unittest import mock
 
 import pytest
 
+from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest
+from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.types import SERF_CHECK_ID, HealthCheck, RegisterRequest
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, Generation
 from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.condition import CONFIRM_S, ConditionObserver
 from proconsul.federation.membership.recovery import SnapshotRecovery
@@ -77,7 +82,7 @@ async def test_a_leader_that_may_be_replaced_accepts_no_write_that_would_be_lost
     server = await leader_with(UNLISTED_KEYS, OWN, *known)
     server.is_leader = is_leader
     async with running_gate(server, *heard) as gate:
-        assert serves(gate, methods.CATALOG_REGISTER)
+        assert serves(gate, methods.CONNECT_CA_SIGN)
         assert serves(gate, methods.KVS_APPLY) is at_first
         await asyncio.sleep(CONFIRM_S)
         assert serves(gate, methods.KVS_APPLY) is later
@@ -92,6 +97,47 @@ async def test_a_leader_refuses_the_first_write_after_the_news_of_its_replacemen
         assert serves(gate, methods.KVS_APPLY)
         server.membership.learn(Membership.of(news))
         assert not serves(gate, methods.KVS_APPLY)
+
+
+@pytest.mark.parametrize(
+    ("method", "body", "waits"),
+    [
+        (methods.CATALOG_REGISTER, {"Node": "WEB"}, False),
+        (methods.CATALOG_REGISTER, {"Node": "unlisted"}, False),
+        (methods.CATALOG_REGISTER, {"Node": "pods", "Service": {"Kind": "mesh-gateway"}}, False),
+        (methods.CATALOG_REGISTER, {"Node": "rds", "Service": {"Service": "db"}}, True),
+        (methods.CATALOG_REGISTER, {"Node": REMOTE.node}, True),
+        (methods.CATALOG_DEREGISTER, {"Node": "web", "ServiceID": "db"}, False),
+        (methods.CATALOG_DEREGISTER, {"Node": "rds", "ServiceID": "db"}, True),
+        (methods.CATALOG_DEREGISTER, {"Node": "web"}, True),
+        (methods.ACL_LOGIN, {"Auth": {"AuthMethod": "my-kubernetes"}}, False),
+        (methods.ACL_LOGIN, {"Auth": {"AuthMethod": "my-jwt"}}, True),
+        (methods.ACL_LOGIN, {}, True),
+        (methods.INVITATION_CREATE, {"Target": "dc1"}, False),
+        (methods.INVITATION_CREATE, {"Target": "dc1", "Roles": ["gateway"]}, False),
+        (methods.INVITATION_CREATE, {"Target": "dc1", "Roles": ["client"]}, True),
+        (methods.INVITATION_CREATE, {"Target": "shop1"}, True),
+        (methods.INVITATION_REDEEM, {"Applicant": {"Roles": ["gateway"]}}, False),
+        (methods.INVITATION_REDEEM, {"Applicant": {"Roles": ["client"]}}, True),
+        (methods.MACHINES_CLAIM_TOKENS, {}, False),
+        (methods.SESSION_RENEW, {}, False),
+    ],
+)
+async def test_only_urgent_writes_skip_the_wait_and_a_replaced_server_refuses_them(
+    method: Method, body: dict[str, Any], waits: bool
+) -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN, WEB, NEW, REMOTE)
+    alive = HealthCheck(node="unlisted", check_id=SERF_CHECK_ID)
+    await server.apply(MessageType.REGISTER, RegisterRequest(node="unlisted", check=alive))
+    logins = [ACLAuthMethod(name=f"my-{kind}", type=kind) for kind in ("jwt", "kubernetes")]
+    await server.apply(MessageType.ACL_AUTH_METHOD_SET, ACLAuthMethodBatchSetRequest(logins))
+    request = decode(encode(body), method.request)
+    async with running_gate(server) as gate:
+        held = gate.hold(method, request, is_local=False)
+        assert (held is not None) is waits
+        server.membership.learn(Membership.of(SUCCESSOR))
+        with pytest.raises(NoLeaderError, match="use new"):
+            await (held or gate.hold(method, request, is_local=False) or asyncio.sleep(0))
 
 
 async def test_a_primary_does_not_wait_for_the_first_datacenter_that_it_enrols() -> None:
