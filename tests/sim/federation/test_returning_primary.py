@@ -33,7 +33,11 @@ def isolate(federation: Federation, server: Machine, *others: Machine) -> None:
 def start(federation: Federation, server: Machine) -> None:
     """Returns as soon as the server leads."""
     server.power_on()
-    for _ in range(2000):
+    await_leader(federation, server)
+
+
+def await_leader(federation: Federation, server: Machine) -> None:
+    for _ in range(6000):
         if (leader := server.http("GET", "/v1/status/leader")) and leader.json():
             return
         federation.sleep(0.005)
@@ -56,7 +60,11 @@ def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write:
     request = {
         "denial": DENIAL,
         "registration": ("PUT", "/v1/catalog/register", {"Node": "rds", "Address": "10.9.9.9"}),
-        "invitation": ("PUT", "/v1/operator/federation/invitation", {"Datacenter": "dc3"}),
+        "invitation": (
+            "PUT",
+            "/v1/operator/federation/invitation",
+            {"Datacenter": "dc2", "Roles": ["client"]},
+        ),
         "deletion": ("DELETE", f"/v1/acl/token/{accessor}", b""),
         "restore": ("PUT", "/v1/snapshot", Path(federation.snapshot("dc1")).read_bytes()),
     }[write]
@@ -92,3 +100,28 @@ def test_a_server_that_reaches_nobody_works_and_later_names_the_data_that_may_be
     (kept,) = federation.until(lambda: list(old.data.glob("raft.set-aside-*")))
     federation.sleep(1)
     assert any(kept.name in line and "may be lost" in line for line in federation.journal.lines)
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_replaced_servers_that_regain_a_quorum_late_acknowledge_no_write(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s2, s3 = federation.add_datacenter("dc1", s2="server", s3="server")
+    s2.power_off()
+    federation.until(lambda: s1.put("/v1/kv/only-s1-can-lead", b"1"))
+    snapshot = federation.snapshot("dc1")
+    s1.power_off()
+    s3.power_off()
+    federation.sleep(60)
+    new = federation.machine("dc1", "new", "server,gateway")
+    federation.rebuild(new, snapshot)
+    federation.until(lambda: new.put("/v1/kv/later", b"1"))
+    isolate(federation, new, s1, s2)  # It is in another LAN, but dc2 is reachable.
+    s1.power_on()
+    federation.sleep(30)
+    s2.power_on()
+    await_leader(federation, s1)
+    assert not s1.http(*DENIAL)
+    federation.until(lambda: any(s1.data.glob("raft.set-aside-*")))

@@ -31,7 +31,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.state.table import AUTH_METHODS
 
 CONFIRM_S = 15.0
-"""How long a leader waits for another datacenter after its start. It must also work without any."""
+"""How long writes wait for another datacenter once there is a leader. It must also work without any."""
 _ORDINARY = ServerCondition()
 
 
@@ -55,7 +55,7 @@ class ConditionObserver:
         self._has_old_record = True
         self._awaited: tuple[str, ...] = ()
         self._confirm_until = math.inf
-        """0 once the wait for another datacenter is over."""
+        """Infinite until the first leader, and 0 once the wait for another datacenter is over."""
         self._checked: dict[bool, Membership] = {}
         """The last record that did not replace this server, by whether it was the leader."""
 
@@ -164,7 +164,11 @@ class ConditionObserver:
     def _may_be_replaced(self) -> bool:
         """Lost servers that return as a quorum elect a leader, and only others know of their successor."""
         context = self._context
-        is_over = asyncio.get_running_loop().time() > self._confirm_until
+        now = asyncio.get_running_loop().time()
+        # No gateway starts without a leader, so the time before the election must not count.
+        if context.is_leader or self._has_caught_up():
+            self._confirm_until = min(self._confirm_until, now + CONFIRM_S)
+        is_over = now >= self._confirm_until
         if is_over or any(name != context.datacenter for name in self._exchanged):
             self._confirm_until = 0
             return False
@@ -182,8 +186,6 @@ class ConditionObserver:
         return has_others
 
     async def _follow_recovery(self) -> None:
-        now = asyncio.get_running_loop().time()
-        self._confirm_until = min(self._confirm_until, now + CONFIRM_S)
         while True:
             found = self._context.store.metadata.get(RECOVERY)
             self._awaited = found.value.awaited if found.value else ()

@@ -46,7 +46,7 @@ async def running_gate(server: Any, *heard: str) -> AsyncIterator[CallGate]:
     """Yields the gate of a server that has exchanged the record with the datacenters `heard`."""
     raft = mock.Mock(is_leader=server.is_leader, lineage=LINEAGE, last_term=2)
     exchange = mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0))
-    observer = ConditionObserver(server, raft, lambda: True, heard)
+    observer = ConditionObserver(server, raft, lambda: server.is_leader, heard)
     recovery = SnapshotRecovery(server, mock.Mock(), exchange).subsystem()
     async with TaskScope("gate") as scope:
         for name, run in {**observer.subsystem().loops, **recovery.leader_routines}.items():
@@ -138,6 +138,18 @@ async def test_only_urgent_writes_skip_the_wait_and_a_replaced_server_refuses_th
         server.membership.learn(Membership.of(SUCCESSOR))
         with pytest.raises(NoLeaderError, match="use new"):
             await (held or gate.hold(method, request, is_local=False) or asyncio.sleep(0))
+
+
+async def test_the_time_without_a_quorum_does_not_shorten_the_wait() -> None:
+    server = await leader_with(UNLISTED_KEYS, OWN, REMOTE)
+    server.is_leader = False
+    async with running_gate(server) as gate:
+        assert serves(gate, methods.STATUS_LEADER)
+        await asyncio.sleep(2 * CONFIRM_S)
+        server.is_leader = True
+        assert not serves(gate, methods.INTENTION_APPLY)
+        await asyncio.sleep(CONFIRM_S)
+        assert serves(gate, methods.INTENTION_APPLY)
 
 
 async def test_a_primary_does_not_wait_for_the_first_datacenter_that_it_enrols() -> None:
