@@ -40,6 +40,11 @@ def is_ip(host: str) -> bool:
     return True
 
 
+def is_loopback(host: str) -> bool:
+    """Returns True for `localhost`, and for the IP addresses of the loopback interface."""
+    return host == "localhost" or (is_ip(host) and ipaddress.ip_address(host).is_loopback)
+
+
 def is_resolvable(host: str) -> bool:
     """Returns False for a name that DNS cannot have. Check this before an event loop gets the name.
 

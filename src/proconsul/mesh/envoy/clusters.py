@@ -15,15 +15,16 @@ from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3 import address_pb2, base_pb2, socket_option_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
-from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.mesh.envoy import profile
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.util.address import is_loopback
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
@@ -46,7 +47,6 @@ UNCERTAIN_ENDPOINTS_WAIT_S = 2.0
 """The same for endpoints that may never come, for example because their datacenter is down."""
 DURATION_S_MAX = 2**31 - 1
 """This is 68 years. Envoy rejects a whole resource for Go's longest duration."""
-HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
 
@@ -102,7 +102,7 @@ def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.So
 
 def alpn_of(protocol: str) -> tuple[str, ...]:
     """Returns the names that a TLS handshake offers for a service's protocol."""
-    return ("h2", "http/1.1") if protocol in HTTP2_PROTOCOLS else ("http/1.1",)
+    return ("h2", "http/1.1") if protocol in profile.HTTP2_PROTOCOLS else ("http/1.1",)
 
 
 def new_cluster(
@@ -124,29 +124,23 @@ def new_cluster(
     # to try than to refuse. "Below 1 percent" means that none is left.
     cluster.common_lb_config.healthy_panic_threshold.value = 1.0
     cluster.common_lb_config.update_merge_window.SetInParent()  # else changes of health wait for 1 s
-    if protocol in HTTP2_PROTOCOLS:
+    if protocol in HTTP_PROTOCOLS:
         _set_http_options(cluster, protocol)
     return cluster
 
 
-def renew_connections(cluster: Cluster, protocol: str) -> None:
-    """Limits the age of pooled HTTP connections.
+def renew_connections(cluster: Cluster, protocol: str, idle_ms: int = 0) -> None:
+    """Limits the age of pooled HTTP connections, and optionally the idle time of those for HTTP/1.
 
     Calls then leave a silent route, and follow the changes of the instances behind a gateway.
     """
-    _set_http_options(cluster, protocol, POOLED_S_MAX)
+    _set_http_options(cluster, protocol, idle_ms, POOLED_S_MAX)
 
 
-def _set_http_options(cluster: Cluster, protocol: str, age_s_max: float = 0.0) -> None:
-    """A TCP cluster gets requests only from retired HTTP filters (ADR 49), and keeps their version."""
-    options = http_protocol_options_pb2.HttpProtocolOptions()
-    if protocol in HTTP2_PROTOCOLS:
-        options.explicit_http_config.http2_protocol_options.SetInParent()
-    elif protocol in HTTP_PROTOCOLS:
-        options.explicit_http_config.http_protocol_options.SetInParent()
-    else:
-        options.use_downstream_protocol_config.http_protocol_options.SetInParent()
-        options.use_downstream_protocol_config.http2_protocol_options.SetInParent()
+def _set_http_options(
+    cluster: Cluster, protocol: str, idle_ms: int = 0, age_s_max: float = 0.0
+) -> None:
+    options = profile.pool_options(protocol, idle_ms)
     if age_s_max:
         options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s_max))
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
@@ -214,7 +208,10 @@ def local_cluster(
     """
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
-    _set_http_options(cluster, protocol)
+    is_local = is_loopback(endpoint.host)
+    _set_http_options(
+        cluster, protocol, profile.APPLICATION_IDLE_MS if is_local else profile.EXTERNAL_IDLE_MS
+    )
     if transport:
         cluster.transport_socket.CopyFrom(transport)
     endpoints, has_name = assignment(name, (Priority((endpoint,)),))
@@ -234,7 +231,7 @@ def socket_cluster(name: str, path: str, connect_timeout_s: float, protocol: str
     """Returns the cluster for the Unix socket of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
-    _set_http_options(cluster, protocol)
+    _set_http_options(cluster, protocol, profile.APPLICATION_IDLE_MS)
     cluster.ClearField("upstream_bind_config")  # its options are for TCP
     cluster.load_assignment.cluster_name = name
     cluster.load_assignment.endpoints.add().lb_endpoints.add().endpoint.address.pipe.path = path

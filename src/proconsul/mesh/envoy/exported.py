@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.peering.service_names import exported_sni
-from proconsul.mesh.envoy import clusters, forwarding, tls
+from proconsul.mesh.envoy import clusters, forwarding, profile, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.http import http_filter, routes_resource
 from proconsul.mesh.envoy.leases import holding, set_leases
@@ -114,6 +114,7 @@ def _terminating_chain(
 ) -> bytes:
     proxy = http_filter(_statistics(service), protocol, CLUSTER_PREFIX + service)
     for manager in edit_configs([proxy], HttpConnectionManager):
+        profile.linger(manager, protocol)
         forwarding.set_early(manager, forwarding.PEER_NAME, peer.name)
         manager.forward_client_cert_details = manager.SANITIZE_SET
         # Consul's sidecars would take a subject or a DNS name that ends in `;URI=...` for the caller.

@@ -21,7 +21,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, duration
+from proconsul.mesh.envoy import profile
+from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.jwt import JWT_FILTER, authentication
 from proconsul.mesh.envoy.listeners import network_filter, upstream_tcp_filter
 from proconsul.mesh.envoy.names import UNREACHED_HEADER, upstream_statistics
@@ -47,21 +48,18 @@ def http_filter(
 
     A guarded filter denies every request that the RBAC rules in its routes do not allow.
     """
-    manager = manager_pb2.HttpConnectionManager(
-        stat_prefix=name,
-        rds={"route_config_name": routes, "config_source": FROM_AGENT},
-        tracing={"random_sampling": {"value": 0}},  # only callers start traces
-        upgrade_configs=[{"upgrade_type": "websocket"}],
-    )
+    manager = profile.new_manager(protocol)
+    manager.stat_prefix = name
+    manager.rds.route_config_name = routes
+    manager.rds.config_source.CopyFrom(FROM_AGENT)
+    manager.tracing.random_sampling.value = 0  # only callers start traces
     add = manager.http_filters.add
     if providers:
         add(name=JWT_FILTER, typed_config=pack(authentication(providers)))
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         limit_connection_age(manager, CALLER_CONNECTION_S_MAX)
-        if protocol in HTTP2_PROTOCOLS:
-            manager.http2_protocol_options.allow_connect = True  # for WebSockets (RFC 8441)
-        manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
+        profile.linger(manager, protocol)
         manager.forward_client_cert_details = manager.SANITIZE_SET  # callers cannot forge any
         details = manager.set_current_client_cert_details
         details.subject.value = details.cert = details.chain = details.dns = details.uri = True
@@ -104,9 +102,7 @@ def upstream_filter(
 
 def single_route(cluster: str, timeout_s: float, path: str = "") -> VirtualHost:
     """Returns a virtual host that leads all requests, or those for `path`, to a cluster. 0 s is no limit."""
-    host = VirtualHost(name=cluster, domains=["*"])
-    # Only the proxy may say that a request was not delivered. It adds the header after this removal.
-    host.response_headers_to_remove.append(UNREACHED_HEADER)
+    host = profile.new_host(cluster, "*")
     host.routes.add(
         match={"path": path} if path else {"prefix": "/"},
         route={"cluster": cluster, "timeout": duration(timeout_s)},

@@ -27,7 +27,7 @@ from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.rules import allows_something
-from proconsul.mesh.envoy import forwarding, tls
+from proconsul.mesh.envoy import forwarding, profile, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
@@ -316,6 +316,9 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     action = host.routes[0].route
     action.idle_timeout.CopyFrom(duration((inbound.idle_timeout_ms or 0) / 1000))
     balance_route(action, inbound.balancer)
+    if inbound.protocol in profile.HTTP2_PROTOCOLS:
+        # The request has crossed the application's GOAWAY, and was not executed (RFC 9113, 8.7).
+        action.retry_policy.retry_on = "refused-stream"
     if inbound.rewrites_host:
         action.auto_host_rewrite.value = True
     if datacenter := inbound.access.gateway_datacenter:

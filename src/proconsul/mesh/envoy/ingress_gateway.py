@@ -30,11 +30,12 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import alpn_of
-from proconsul.mesh.envoy.edge.clients import client_chains
+from proconsul.mesh.envoy.edge.clients import client_chains, stall_limit
 from proconsul.mesh.envoy.http import http_filter, routes_resource
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
     Bind,
+    close_idle_visitors,
     connect_after_handshake,
     new_listener,
     upstream_tcp_filter,
@@ -154,6 +155,7 @@ def _listeners(
         name = link.service.name
         socket = tls.accepting_external(gateway, secured, ())
         proxy = upstream_tcp_filter(name, services[0].chain)
+        close_idle_visitors([proxy])
         if socket is not None:
             connect_after_handshake([proxy])
         chains = [FilterChain(filters=[proxy], transport_socket=socket)]
@@ -167,6 +169,7 @@ def _listeners(
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.extend(chains)
         if link.protocol in HTTP_PROTOCOLS:
+            listener.socket_options.append(stall_limit(policy))
             # Adding it with the first certificate of a service would close all connections.
             listener.continue_on_listener_filters_timeout = True
             listener.listener_filters.add(

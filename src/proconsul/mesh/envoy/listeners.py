@@ -144,7 +144,7 @@ def tcp_filter(
     for_servers: bool = False,
     balancer: LoadBalancer | None = None,
 ) -> Filter:
-    """Returns the filter that passes connections on to a cluster."""
+    """Returns the filter that passes connections on to a cluster. Those of services may idle for ever."""
     first, longest = map(duration, SERVER_BACKOFF_S if for_servers else CONNECT_BACKOFF_S)
     proxy = tcp_proxy_pb2.TcpProxy(
         stat_prefix=statistics,
@@ -152,9 +152,17 @@ def tcp_filter(
         max_connect_attempts={"value": attempts},
         backoff_options={"base_interval": first, "max_interval": longest},
     )
+    if not for_servers:
+        proxy.idle_timeout.SetInParent()  # 0 is no limit. TCP keepalive finds a dead end.
     if balancer and any(policy.source_ip for policy in balancer.hash_policies or ()):
         proxy.hash_policy.add(source_ip={})
     return network_filter("tcp_proxy", proxy)
+
+
+def close_idle_visitors(filters: Iterable[Filter]) -> None:
+    """Gives the TCP proxy among the filters Envoy's idle timeout of an hour, as strangers can reach it."""
+    for proxy in edit_configs(filters, tcp_proxy_pb2.TcpProxy):
+        proxy.ClearField("idle_timeout")
 
 
 def connect_after_data(filters: Iterable[Filter]) -> None:

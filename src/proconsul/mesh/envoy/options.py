@@ -147,6 +147,8 @@ def _set_incoming_http(manager: HttpConnectionManager, http: MeshHttpConfig) -> 
     if http.sanitize_x_forwarded_client_cert:
         manager.forward_client_cert_details = manager.SANITIZE
     wanted = http.normalization
+    if wanted is None:
+        return
     manager.normalize_path.value = not wanted.insecure_disable_path_normalization
     manager.merge_slashes |= wanted.merge_slashes
     if action := wanted.path_with_escaped_slashes_action:

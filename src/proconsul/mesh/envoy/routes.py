@@ -29,40 +29,36 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryRoute,
 )
 from proconsul.mesh.envoy.balancing import balance_route
-from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, duration
+from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
+from proconsul.mesh.envoy.profile import HTTP2_PROTOCOLS, new_host
 from proconsul.mesh.envoy.resources import pack, within_limit
 
 ATTEMPTS_PER_TARGET = 2
 """After these, a request goes to the next failover target."""
-REQUEST_TIMEOUT_S = 15.0
-"""Envoy's default for a route."""
-HANDSHAKES_S = 15.0
-"""The further time for a request's attempts to connect."""
 _SELECTIONS_MAX = 8
 _UNSENT = "connect-failure,refused-stream,reset-before-request,retriable-headers"
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> VirtualHost:
     """Returns the routes of requests for a service. Raises `ResourceTooLargeError`."""
-    host = VirtualHost(name=chain.service_name, domains=domains)
-    # An application that passes the header on would make its own callers repeat an executed request.
-    host.response_headers_to_remove.append(UNREACHED_HEADER)
+    host = new_host(chain.service_name, *domains)
     host.routes.extend(within_limit(chain_routes(chain)))
-    for route in host.routes:
-        _exempt_handshakes(route.route)
     return host
 
 
 def chain_routes(chain: CompiledDiscoveryChain) -> Iterator[Route]:
-    """Yields the routes of a service, without a default timeout. Raises ValueError."""
+    """Yields the routes of a service, which have only the timeouts that users have set. Raises ValueError."""
     nodes = chain.nodes or {}
     attempts = attempts_of(chain)
     for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
         message = _route(chain, route, attempts)
-        if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
-            yield _for_grpc(message)
+        action = message.route
+        if not action.HasField("timeout"):
+            action.timeout.SetInParent()  # 0 is no limit
+            if chain.protocol in HTTP2_PROTOCOLS:  # A gRPC call ends at its own deadline.
+                action.max_stream_duration.grpc_timeout_header_max.SetInParent()
         yield message
 
 
@@ -126,27 +122,6 @@ def change_headers(
                     append_action=action,
                     keep_empty_value=True,
                 )
-
-
-def _exempt_handshakes(action: RouteAction) -> None:
-    """Makes the default timeout begin when the request has a connection, as Envoy's timeout per try does.
-
-    Renewing connections must not cost a slow request its time. Other retry conditions would repeat a try that
-    has timed out.
-    """
-    if not action.HasField("timeout") and action.retry_policy.retry_on == _UNSENT:
-        action.timeout.CopyFrom(duration(HANDSHAKES_S + REQUEST_TIMEOUT_S))
-        action.retry_policy.per_try_timeout.CopyFrom(duration(REQUEST_TIMEOUT_S))
-
-
-def _for_grpc(route: Route) -> Route:
-    """Returns a copy for gRPC calls, which end at their own deadline instead of after Envoy's 15 s."""
-    copy = Route()
-    copy.CopyFrom(route)
-    copy.match.grpc.SetInParent()
-    copy.route.timeout.SetInParent()  # 0 is no limit
-    copy.route.max_stream_duration.grpc_timeout_header_max.SetInParent()
-    return copy
 
 
 def string_matcher(

@@ -54,6 +54,7 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.transparent import Interception, OutboundTargets, add_outbound, intercept
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+from proconsul.util.address import is_loopback
 
 PUBLIC_LISTENER = "public_listener"
 LIVENESS_LISTENER = "liveness"
@@ -325,6 +326,8 @@ def _upstream_listener(
 ) -> Part:
     settings = Settings(config)
     listener = new_listener(bind, "OUTBOUND")
+    if not (bind.socket_path or is_loopback(bind.host)):
+        listener.socket_options.extend(clusters.dead_peer_options())
     if settings.text("envoy_listener_json"):
         listener = parse_resource(settings, "envoy_listener_json", Listener)
     else:

@@ -14,7 +14,7 @@ from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.peering.service_names import exported_sni
-from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy import clusters, profile, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
@@ -150,7 +150,7 @@ def _fit(assembly: Assembly, groups: Iterable[tuple[str, list[bytes]]]) -> list[
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
     cluster = clusters.new_cluster(name, service.connect_timeout_s, service.protocol)
-    clusters.renew_connections(cluster, service.protocol)
+    clusters.renew_connections(cluster, service.protocol, profile.EXTERNAL_IDLE_MS)
     balance_cluster(cluster, service.balancer)
     if service.link.ca_file:
         alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)

@@ -24,8 +24,9 @@ from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
 from proconsul.mesh.envoy.assembly import Part
-from proconsul.mesh.envoy.clusters import HTTP2_PROTOCOLS, alpn_of
+from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.external_target import ExternalCredentials
+from proconsul.mesh.envoy.profile import HTTP2_PROTOCOLS
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
 from proconsul.pki.certificates import is_anchored
 from proconsul.util.address import is_ip

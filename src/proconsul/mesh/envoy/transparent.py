@@ -194,7 +194,7 @@ def _filter_chains(
         yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _encoded(_refusal()))
         if port in http_ports:
             name = _host_routes_name(port)
-            alpn = ["http/1.1", "h2c"]
+            alpn = ["http/1.0", "http/1.1", "h2c"]
             http = FilterChainMatch(transport_protocol="raw_buffer", application_protocols=alpn)
             yield _chain(port, http, _encoded(http_filter(f"upstream_{name}", "http", name), name))
 

@@ -120,6 +120,7 @@ def _stand_in(datacenter: str, tunnel_id: str, host: str) -> Part:
         stat_prefix=tunnels.STATISTICS,
         cluster=cluster.name,
         tunneling_config={"hostname": "gateway:443"},
+        idle_timeout=duration(0),
     )
     calls = FilterChain(name="calls", filters=[listeners.network_filter("tcp_proxy", proxy)])
     chains = map(encode, (handshake_chain(datacenter, tunnel_id), calls))

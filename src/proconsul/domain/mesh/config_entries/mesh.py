@@ -67,8 +67,9 @@ class MeshHttpConfig(GoStruct, frozen=True, gc=False):
     incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_22] = None
 
     @property
-    def normalization(self) -> RequestNormalization:
-        return (self.incoming or IncomingHttp()).request_normalization or RequestNormalization()
+    def normalization(self) -> RequestNormalization | None:
+        """Without it, requests pass as they were sent."""
+        return self.incoming.request_normalization if self.incoming else None
 
 
 class PeeringMeshConfig(GoStruct, frozen=True, gc=False):
@@ -111,7 +112,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
                 yield f"error in {direction} TLS configuration: {problem}"
         if not (tls.incoming or TlsOptions()).overlaps(tls.outgoing or TlsOptions()):
             yield "TLS.Incoming and TLS.Outgoing need a version and a cipher suite in common"
-        if self.http is not None:
+        if self.http is not None and self.http.normalization is not None:
             yield from self.http.normalization.problems()
 
     @override

@@ -13,7 +13,7 @@ from itertools import accumulate
 from typing import TypeAlias
 
 from envoy.config.core.v3.base_pb2 import HeaderValueOption
-from envoy.config.route.v3.route_components_pb2 import Route, RouteAction, WeightedCluster
+from envoy.config.route.v3.route_components_pb2 import Route, WeightedCluster
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.headers import HEADERS_MAX, HeaderChanges
@@ -22,9 +22,8 @@ from proconsul.domain.mesh.config_entries.kinds import ServiceRoute, ServiceRout
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate
-from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.edge import matches
-from proconsul.mesh.envoy.routes import REQUEST_TIMEOUT_S, chain_routes, change_headers
+from proconsul.mesh.envoy.routes import chain_routes, change_headers
 
 ALL_REQUESTS = range(1_000_000)
 """The random numbers that a request can draw. A share is a part of this range."""
@@ -59,7 +58,6 @@ def backend_routes(
         if not matches.settle_headers(inner.match, changed):
             continue
         matches.add_conditions(inner.match, candidate.match)
-        _set_default_timeout(inner.route)
         for paths in path_sets(candidate.match.path, rewrite.path if rewrite else ""):
             route = deepcopy(inner)
             if matches.restrict_paths(route, paths):
@@ -82,13 +80,6 @@ def _split(route: Route, share: range, changes: list[Route]) -> Iterator[Route]:
             _merge_changes(single, "request", [*changes, split, route])
             _merge_changes(single, "response", [split, route, *changes])
             yield single
-
-
-def _set_default_timeout(action: RouteAction) -> None:
-    """Limits only the wait for the response's headers, so that downloads and streams are not cut."""
-    if not action.HasField("timeout"):
-        action.timeout.SetInParent()  # 0 is no limit
-        action.retry_policy.per_try_timeout.CopyFrom(duration(REQUEST_TIMEOUT_S))
 
 
 def _with_filters(chain: CompiledDiscoveryChain, filters: HTTPFilters) -> CompiledDiscoveryChain:

@@ -1,6 +1,6 @@
 """How API and ingress gateways treat HTTP clients outside of the mesh (ADR 71).
 
-The defaults follow "Configuring Envoy as an edge proxy" in Envoy's documentation. Envoy believes the
+They add to the HTTP profile only limits on the cost of a visitor (ADR 77). Envoy believes the
 forwarding headers of all connections of a filter chain or of none, so trusted proxies get their own.
 """
 
@@ -11,6 +11,7 @@ from ipaddress import ip_network
 
 from envoy.config.core.v3.address_pb2 import CidrRange
 from envoy.config.core.v3.base_pb2 import HeaderValue
+from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as mutation_pb2
 from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC
@@ -24,7 +25,7 @@ from envoy.extensions.http.early_header_mutation.header_mutation.v3 import (
 from envoy.extensions.http.original_ip_detection.xff.v3.xff_pb2 import XffConfig
 
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
-from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, duration
+from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, IPPROTO_TCP, TCP_USER_TIMEOUT, duration
 from proconsul.mesh.envoy.http import limit_connection_age
 from proconsul.mesh.envoy.resources import edit_configs, pack
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
@@ -32,6 +33,9 @@ from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 CONNECTION_S_MAX = 300.0
 """After this time, a client has to send new requests on a new connection, which has the current policy."""
 HEADERS_TIMEOUT_S = 30.0
+STREAM_IDLE_S = 300.0
+FLUSH_S = 3600.0
+"""The time for the buffered end of an HTTP/2 response. Progress does not restart this timer."""
 STREAMS_MAX = 100
 CONNECTION_WINDOW_BYTES = 1 << 20
 _HIDDEN_DOTS = r"(?i).*/((\.|%2e){1,2};|;[^/]*/).*"
@@ -51,17 +55,12 @@ _ENVOY_HEADERS = (
 
 
 def set_edge_defaults(manager: HttpConnectionManager) -> None:
-    """Normalises requests and bounds their cost. Nothing limits the duration of a stream with traffic."""
-    manager.normalize_path.value = True
-    manager.merge_slashes = True
+    """Bounds the cost of a visitor. Nothing limits the duration of a stream with traffic."""
     manager.strip_trailing_host_dot = True
-    manager.path_with_escaped_slashes_action = manager.UNESCAPE_AND_REDIRECT
     manager.request_headers_timeout.CopyFrom(duration(HEADERS_TIMEOUT_S))
-    common = manager.common_http_protocol_options
-    common.headers_with_underscores_action = common.REJECT_REQUEST
     http2 = manager.http2_protocol_options
     http2.max_concurrent_streams.value = STREAMS_MAX
-    # The guide's 64 KiB would limit an upload to 5 Mbit/s at a round trip of 100 ms.
+    # The 64 KiB of Envoy's guide would limit an upload to 5 Mbit/s at a round trip of 100 ms.
     http2.initial_stream_window_size.value = BUFFER_BYTES_MAX
     http2.initial_connection_window_size.value = CONNECTION_WINDOW_BYTES
     limit_connection_age(manager, CONNECTION_S_MAX)
@@ -81,6 +80,16 @@ def _ambiguity_filter() -> HttpFilter:
     upgrade.add(header=header_matcher("upgrade", string_matcher(regex="(?i).*websocket.*")))
     upgrade.add(header=header_matcher(":method", string_matcher(exact="GET"), invert=True))
     return HttpFilter(name="proconsul.ambiguous_requests", typed_config=pack(settings))
+
+
+def stall_limit(policy: GatewayPolicyConfigEntry) -> SocketOption:
+    """Returns the option by which the kernel drops a visitor who has stopped reading.
+
+    Envoy itself would wait for ever to deliver the last bytes of an HTTP/1 connection.
+    """
+    idle_s = max(policy.stream_idle_timeout_ns / 1e9, STREAM_IDLE_S)
+    timeout_ms = min(round(idle_s * 1000), 2**31 - 1)
+    return SocketOption(level=IPPROTO_TCP, name=TCP_USER_TIMEOUT, int_value=timeout_ms)
 
 
 def client_chains(
@@ -126,9 +135,12 @@ def _chain_for(
 
 def _set_limits(manager: HttpConnectionManager, policy: GatewayPolicyConfigEntry) -> None:
     common = manager.common_http_protocol_options
+    manager.stream_idle_timeout.CopyFrom(duration(STREAM_IDLE_S))
+    manager.stream_flush_timeout.CopyFrom(duration(FLUSH_S))
     for timeout, wanted_ns in (
         (manager.request_headers_timeout, policy.request_headers_timeout_ns),
         (manager.stream_idle_timeout, policy.stream_idle_timeout_ns),
+        (manager.stream_flush_timeout, policy.stream_idle_timeout_ns),
         (common.idle_timeout, policy.idle_timeout_ns),
     ):
         if wanted_ns:
@@ -140,6 +152,9 @@ def _set_limits(manager: HttpConnectionManager, policy: GatewayPolicyConfigEntry
     if action := policy.path_with_escaped_slashes_action:
         actions = manager.PathWithEscapedSlashesAction
         manager.path_with_escaped_slashes_action = actions.Value(action)
+        if action.startswith("UNESCAPE"):  # It must not create a `..` or `//` that was not sent.
+            manager.normalize_path.value = True
+            manager.merge_slashes = True
 
 
 def _remove_headers(

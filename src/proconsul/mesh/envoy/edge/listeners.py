@@ -7,9 +7,12 @@ was retired (ADR 49), and a browser may use one connection for all hosts of a ce
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 
 from envoy.config.core.v3.base_pb2 import OUTBOUND
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.listener.http_inspector.v3.http_inspector_pb2 import HttpInspector
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
@@ -19,25 +22,27 @@ from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX, API
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy import profile, tls
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import alpn_of, duration
 from proconsul.mesh.envoy.edge.certificates import ServedListener, group_server_names
 from proconsul.mesh.envoy.edge.challenges import challenge_filter
-from proconsul.mesh.envoy.edge.clients import client_chains, set_edge_defaults
+from proconsul.mesh.envoy.edge.clients import client_chains, set_edge_defaults, stall_limit
 from proconsul.mesh.envoy.edge.policies import policy_filters
 from proconsul.mesh.envoy.http import http_filter
-from proconsul.mesh.envoy.leases import Leases, holding, set_leases
+from proconsul.mesh.envoy.leases import Leases, allow_earlier_inspection, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
     CLIENT_HELLO_TIMEOUT_S,
     Bind,
+    close_idle_visitors,
     connect_after_handshake,
     inspecting_listener,
     upstream_tcp_filter,
 )
-from proconsul.mesh.envoy.resources import XdsResource, edit_configs, encode
+from proconsul.mesh.envoy.resources import XdsResource, edit_configs, encode, pack
 
 CLIENT_BUFFER_BYTES = 32 * 1024
+"""It bounds the cost of a visitor who does not read. Retries and filters get more from their route."""
 
 
 class GatewayPort(Struct, frozen=True):
@@ -62,21 +67,43 @@ def http_listeners(
     chains: list[FilterChain] = []
     for chain in _transport_chains(port, alpn_of("http2")):
         chain.filters.append(manager)
-        set_leases(chain, holding("http"))
+        set_leases(chain, holding("http") | holding("tls") if port.has_tls else holding("http"))
         chains += client_chains(chain, policy, envoy_version)
-    return _listeners(port, "http", chains)
+    chains += [_for_http2(chain) for chain in chains]
+    for listener in _listeners(port, "http", chains):
+        listener.socket_options.append(stall_limit(policy))
+        if not port.has_tls:
+            listener.listener_filters.add(
+                name="envoy.filters.listener.http_inspector", typed_config=pack(HttpInspector())
+            )
+            listener.continue_on_listener_filters_timeout = True
+            allow_earlier_inspection(listener)
+        yield XdsResource.of(listener.name, listener)
+
+
+def _for_http2(template: FilterChain) -> FilterChain:
+    """Returns a copy for the visitors who speak HTTP/2, whose connections are closed differently."""
+    chain = deepcopy(template)
+    alpn = "h2" if chain.HasField("transport_socket") else "h2c"
+    chain.name += f"~{alpn}"
+    chain.filter_chain_match.application_protocols.append(alpn)
+    for manager in edit_configs(chain.filters, HttpConnectionManager):
+        profile.linger(manager, "http2")
+    return chain
 
 
 def tcp_listeners(port: GatewayPort, backend: CompiledDiscoveryChain, peerings: Leases) -> Part:
     """Yields the listeners of a TCP port. Their connections last as long as it leads to this service."""
     proxy = upstream_tcp_filter(backend.service_name, backend)
+    close_idle_visitors([proxy])
     if port.has_tls:
         connect_after_handshake([proxy])
     chains = list(_transport_chains(port, ()))
     for chain in chains:
         chain.filters.append(proxy)
         set_leases(chain, peerings | holding("service", backend.service_name))
-    return _listeners(port, "tcp", chains)
+    for listener in _listeners(port, "tcp", chains):
+        yield XdsResource.of(listener.name, listener)
 
 
 def _connection_manager(port: GatewayPort) -> Filter:
@@ -112,7 +139,9 @@ def _options(listener: APIGatewayListener) -> TlsOptions:
     return TlsOptions(wanted.min_version, wanted.max_version, wanted.cipher_suites)
 
 
-def _listeners(port: GatewayPort, protocol: str, chains: Sequence[FilterChain]) -> Part:
+def _listeners(
+    port: GatewayPort, protocol: str, chains: Sequence[FilterChain]
+) -> Iterator[Listener]:
     for address in port.addresses:
         listener = inspecting_listener(Bind(protocol, address, port.number), map(encode, chains))
         listener.traffic_direction = OUTBOUND
@@ -120,4 +149,4 @@ def _listeners(port: GatewayPort, protocol: str, chains: Sequence[FilterChain]) 
         if not port.has_tls:
             # The service may speak first. This difference also ends all connections when TLS begins.
             listener.ClearField("listener_filters")
-        yield XdsResource.of(listener.name, listener)
+        yield listener

@@ -38,7 +38,8 @@ from proconsul.mesh.envoy.edge.policies import (
     preflight_routes,
     token_settings,
 )
-from proconsul.mesh.envoy.names import UNREACHED_HEADER, entry_cluster
+from proconsul.mesh.envoy.names import entry_cluster
+from proconsul.mesh.envoy.profile import new_host
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceTooLargeError,
@@ -97,8 +98,7 @@ def virtual_hosts(
     for domain, candidates in table.items():
         if not (domain and domain.isprintable()):
             continue  # no request has such a host, and Envoy would reject it
-        host = VirtualHost(name=domain, domains=[domain])
-        host.response_headers_to_remove.append(UNREACHED_HEADER)
+        host = new_host(domain, domain)
         for candidate in candidates:
             _add_candidate(host, candidate, translations.get(_key(candidate)), dropped)
         hosts.append(host)

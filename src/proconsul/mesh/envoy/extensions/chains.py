@@ -158,6 +158,8 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         index = max(added.place.index_in(names), int(keeps_first))
         name = f"envoy.filters.http.{added.name}"
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
+        # The filter may wait for the body, which the client would send only when the application asks.
+        manager.proxy_100_continue = False
 
 
 def _caller_header(chain: FilterChain, manager: HttpConnectionManager) -> str:
