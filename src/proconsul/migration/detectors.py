@@ -264,6 +264,9 @@ def hosts_of_gateways(findings: Findings) -> Iterable[str]:
 def with_protocol(*protocols: str) -> Detector:
     return either(
         entries_where("service-defaults", lambda entry: entry.protocol in protocols),
+        entries_where(
+            "proxy-defaults", lambda row: (row.config or {}).get("protocol") in protocols
+        ),
         services_where(lambda row: (row.proxy.config or {}).get("protocol") in protocols),
     )
 

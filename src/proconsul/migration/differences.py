@@ -27,6 +27,7 @@ def check_differences(findings: Findings) -> None:
 
 
 _PROXIES = d.services_where(lambda service: service.kind)
+_HTTP_SERVICES = d.with_protocol("http", "http2", "grpc")
 _METRICS_SINKS = d.either(
     *(
         d.setting(f"telemetry.{name.removesuffix('_s')}", f"telemetry.{name}")
@@ -156,7 +157,9 @@ DIFFERENCES = (
     Difference("Calls fail over as soon as a connection fails", _PROXIES),
     Difference("Proxies renew their pooled HTTP connections", _PROXIES),
     Difference("The TCP check of a proxy's own port", _PROXIES),
-    Difference("A gRPC call ends at its own deadline", d.with_protocol("grpc")),
+    Difference("A request has no timeout by default, instead of Consul's 15 s", _HTTP_SERVICES),
+    Difference("Requests reach the application as they were sent", _HTTP_SERVICES),
+    Difference("Silent connections and streams stay open inside the mesh", _PROXIES),
     Difference(
         "Prepared queries as upstreams run every 2 s instead of 30 s",
         d.services_where(
@@ -243,10 +246,7 @@ DIFFERENCES = (
             )
         ),
     ),
-    Difference(
-        "X-Forwarded-Client-Cert describes only the caller",
-        d.with_protocol("http", "http2", "grpc"),
-    ),
+    Difference("X-Forwarded-Client-Cert describes only the caller", _HTTP_SERVICES),
     Difference(
         "The wildcard of an ingress gateway misses a service of which only a proxy is registered",
         d.wildcard_gateways,

@@ -237,7 +237,7 @@ EDGE_DIFFERENCES = (
     Difference(
         "Invalid routes, gateways and certificates are refused", _invalid_entries, is_obstacle=True
     ),
-    Difference("An API gateway normalises paths and limits requests", _on_listeners(_all_routes)),
+    Difference("An API gateway limits slow and idle visitors", _on_listeners(_all_routes)),
     Difference(
         "API and ingress gateways believe forwarding headers only from trusted proxies",
         d.either(

@@ -75,6 +75,8 @@ def plan_publication(
             assert entry is not None
             backend = _backend_of_edited(entry, request, stored)
         else:
+            if request.options.timeout_ms is not None:
+                present = present._replace(timeout_ms=request.options.timeout_ms)
             backend = _backend(present, request, placement, stored)
             route = present._replace(backend=backend.name)
             if request.options.jwt_providers is not None:
@@ -114,7 +116,8 @@ def _backend_of_edited(
     entry: kinds.HTTPRouteConfigEntry, request: PublishRequest, stored: StoredEntries
 ) -> SiteBackend:
     """An operator's route stays. The command may still renew its certificate."""
-    if request.options.jwt_providers is None and routes.has_path(entry, request.path):
+    keeps_route = request.options.jwt_providers is None and request.options.timeout_ms is None
+    if keeps_route and routes.has_path(entry, request.path):
         for backend in _backends(entry, stored):
             has_datacenter = request.datacenter in (None, backend.datacenter)
             if backend.service == request.service and has_datacenter:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import http_route as r
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.gateway_policy import STREAM_IDLE_S
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTProvider,
@@ -52,6 +53,8 @@ class RouteOptions:
     cors_origins: Sequence[str] | None = None
     rate_limit: tuple[int, int] | None = None
     """The requests of one client, and their interval in seconds. 0 requests remove the limit."""
+    timeout_ms: int | None = None
+    """0 removes the timeout."""
 
 
 class SiteRoute(NamedTuple):
@@ -64,6 +67,8 @@ class SiteRoute(NamedTuple):
     jwt_providers: Sequence[str] = ()
     behind: Sequence[str] = ()
     """Services to which `backend` leads. They have the weight 0, so that a JWT protects them too."""
+    timeout_ms: int = 0
+    """The limit for a whole response, or 0. It also replaces the edge's limit for silence, if longer."""
 
     @classmethod
     def of(cls, entry: r.HTTPRouteConfigEntry) -> SiteRoute | None:
@@ -75,6 +80,8 @@ class SiteRoute(NamedTuple):
         providers = [provider.name for provider in jwt.providers or ()]
         backend, *behind = (service.name for service in rule.services)
         route = cls(entry.hostnames[0], rule.matches[0].path.value, backend, providers, behind)
+        if timeouts := rule.filters.timeout_filter:
+            route = route._replace(timeout_ms=timeouts.request_timeout_ns // 10**6)
         return route if is_same(route.entry(), entry) else None
 
     @property
@@ -89,7 +96,8 @@ class SiteRoute(NamedTuple):
     @property
     def revision(self) -> str:
         """Responses carry it. Otherwise a probe could not tell this route from the one that it replaces."""
-        return short_digest(" ".join((self.url, self.backend, *self.jwt_providers, *self.behind)))
+        settings = " ".join((self.url, self.backend, *self.jwt_providers, *self.behind))
+        return short_digest(f"{settings} {self.timeout_ms}" if self.timeout_ms else settings)
 
     @property
     def match(self) -> r.HTTPMatch:
@@ -97,8 +105,13 @@ class SiteRoute(NamedTuple):
 
     def entry(self) -> r.HTTPRouteConfigEntry:
         providers = [IntentionJWTProvider(name) for name in self.jwt_providers]
+        timeout_ns = self.timeout_ms * 10**6
+        idle_ns = timeout_ns if timeout_ns > STREAM_IDLE_S * 1e9 else 0
         rule = r.HTTPRouteRule(
-            filters=r.HTTPFilters(jwt=IntentionJWTRequirement(providers) if providers else UNSET),
+            filters=r.HTTPFilters(
+                jwt=IntentionJWTRequirement(providers) if providers else UNSET,
+                timeout_filter=r.TimeoutFilter(timeout_ns, idle_ns) if timeout_ns else UNSET,
+            ),
             response_filters=r.HTTPResponseFilters(
                 [HTTPHeaderModifiers(set={REVISION_HEADER: self.revision})]
             ),

@@ -149,6 +149,7 @@ def is_possible(case: Exchange) -> bool:
         case.headers in OF_REQUESTS and case.protocol != "HTTP/1.1",
         case.headers == "no host" and case.protocol != "HTTP/1.0",
         (is_early or case.headers == "expectation") and (case.is_raw or not case.request_bytes),
+        case.target == "UTF-8" and PROTOCOLS[case.protocol] == "http",  # Envoy refuses it.
         is_early and case.size == "20 MB",
         is_partial and not case.response_bytes,
         case.ending == "caller announces" and case.protocol not in ("TCP", "HTTP/1.1"),

@@ -167,7 +167,7 @@ def _response_head(case: Exchange, version: str) -> Fields:
     head = [(":version", "HTTP/1.1"), (":status", status)] if version else [(":status", status[:3])]
     if case.headers not in OF_REQUESTS:
         head += HEADERS[case.headers]
-    if version and not case.is_raw and case.ending == "application closes":
+    if version and not case.is_raw and case.ending in ("application closes", "early response"):
         return [*head, ("Connection", "close"), *_framing(case, has_chunks=False)]
     return head + _framing(case, has_chunks=version == "HTTP/1.1")
 
@@ -232,7 +232,8 @@ async def _respond(stream: Stream, record: Record, request: Message) -> None:
     if case.method != "HEAD":
         await _send_response_body(stream, record)
     if isinstance(stream, Http1Stream):
-        if version == "HTTP/1.0" or case.ending != "caller closes":
+        is_last = ("Connection", "close") in head + request.head or version == "HTTP/1.0"
+        if is_last or case.ending == "application closes":
             stream.writer.close()
         elif case.is_raw:
             stream.left = None

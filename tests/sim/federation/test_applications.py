@@ -242,6 +242,22 @@ def test_two_instances_share_a_token_until_the_last_is_removed(federation: Feder
     assert not old.is_accepted_by(federation["s1"])
 
 
+def test_a_timeout_reaches_the_sidecar_of_an_http_service(federation: Federation) -> None:
+    app = federation["app"]
+
+    def timeout_ms() -> object:
+        config = app.get("/v1/agent/service/api-sidecar-proxy")["Proxy"].get("Config", {})
+        return config.get("local_request_timeout_ms")
+
+    assert "add -protocol" in app.as_root("services add api -port 80 -timeout 5s").output
+    assert "the called service" in app.as_root("services add api -upstream db -timeout 5s").output
+    assert app.as_root("services add api -port 80 -protocol http -timeout 5s")
+    assert app.as_root("services add api")
+    assert timeout_ms() == 5000
+    assert "did not repeat: -timeout 5s" in app.as_root("services add api -port 80").output
+    assert timeout_ms() is None
+
+
 def test_a_withdrawal_deregisters_instances_with_any_id(federation: Federation) -> None:
     assert federation["app"].as_root("services add api -id blue -port 80")
     federation.until(lambda: len(federation["t1"].get("/v1/catalog/node/app")["Services"]) == 2, 5)

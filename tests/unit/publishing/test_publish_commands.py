@@ -134,6 +134,21 @@ def test_a_repeated_command_keeps_the_restrictions_that_it_does_not_name(
     assert "route-policy/a.test" not in operator.entries()
 
 
+def test_a_timeout_stays_until_it_is_changed(operator: Operator) -> None:
+    def timeouts_after(options: str) -> object:
+        operator.run(f"{line} {options}")
+        (rule,) = operator.client.config.get("http-route", "a.test")["Rules"]
+        return rule["Filters"].get("TimeoutFilter")
+
+    line = f"publish web -host a.test {operator.files('a.test')}"
+    assert timeouts_after("-timeout 2s") == {"RequestTimeout": 2e9, "IdleTimeout": 0}
+    assert not operator.run(line)
+    assert timeouts_after("-timeout 10m") == {"RequestTimeout": 600e9, "IdleTimeout": 600e9}
+    assert timeouts_after("-timeout none") is None
+    for wrong in ("30", "-1s", "1us", "501h"):
+        assert "such as 30s" in operator.refused(f"{line} -timeout={wrong}")
+
+
 def _open_site(operator: Operator, options: str = "") -> str:
     """Publishes `web`, and returns the command that protects its /admin."""
     operator.write(

@@ -12,6 +12,7 @@ from proconsul.cli.machine import added_service
 from proconsul.cli.machine.external_flags import EXTERNAL_FLAGS, external_target
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
+from proconsul.cli.timeout_flag import TIMEOUT_FLAG, timeout_ms
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -44,6 +45,7 @@ _INSTANCE_FLAGS = {
     "tag",
     "meta",
     "external",
+    "timeout",
 }
 
 
@@ -64,6 +66,7 @@ _INSTANCE_FLAGS = {
         "A further IP address at which the upstreams listen, such as that of a container's bridge.",
     ),
     *EXTERNAL_FLAGS,
+    TIMEOUT_FLAG,
     strings_flag("tag", "A tag of the instance. May be repeated."),
     strings_flag("meta", "Metadata of the instance, as KEY=VALUE. May be repeated."),
     string_flag(
@@ -199,6 +202,7 @@ def _request(parsed: Parsed) -> InstanceRequest:
         tags=tuple(dict.fromkeys(parsed["tag"])),
         meta=_meta(parsed["meta"]),
         external=external_target(parsed),
+        timeout_ms=timeout_ms(parsed),
         is_repair=not parsed.given.keys() & _INSTANCE_FLAGS,
         protocol=parsed["protocol"],
         choice=next((choice for choice in (SHARED, SEPARATE) if parsed[choice]), ""),

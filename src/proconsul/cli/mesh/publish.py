@@ -13,6 +13,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, load_file, out
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.mesh.why import explain_url
 from proconsul.cli.reports import only_argument
+from proconsul.cli.timeout_flag import TIMEOUT_FLAG, timeout_ms
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.mesh.config_entries.acme_certificate import LETS_ENCRYPT
@@ -75,6 +76,7 @@ _FORCE = bool_flag(
     string_flag(
         "rate-limit", "The requests of one client at each edge, as 10/s, 100/m or 1000/h, or none."
     ),
+    TIMEOUT_FLAG,
     duration_flag("wait", "How long to wait until the site works. 0 does not wait.", 120.0),
     _FORCE,
     _DRY_RUN,
@@ -213,6 +215,7 @@ def _request(parsed: Parsed) -> PublishRequest:
             jwt_providers=_names(parsed, "jwt-provider"),
             cors_origins=_names(parsed, "cors-origin"),
             rate_limit=_rate_limit(parsed["rate-limit"]),
+            timeout_ms=timeout_ms(parsed),
         ),
         files=_files(parsed, hosts),
         acme=acme,

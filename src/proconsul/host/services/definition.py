@@ -15,12 +15,14 @@ from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
 from proconsul.host.services.external import probe_of, proxy_of
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
 CHECK_INTERVAL = "5s"
 RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY})
+_TIMEOUT = "local_request_timeout_ms"
 _HOST_NAMES = "local_names"
 
 Document = dict[str, Any]
@@ -106,6 +108,8 @@ class Definition:
     """The only address at which the sidecar accepts calls, if the operator has put one into the file."""
     external: ExternalTarget | None = None
     """Set for a service on another host. It has the same `address` and `port`."""
+    timeout_ms: int = 0
+    """The time for a whole HTTP response of the application, or 0 for no limit."""
 
     @property
     def arguments(self) -> str:
@@ -158,6 +162,8 @@ class Definition:
                 {"name": "Connect Sidecar Listening", "tcp": listener, "interval": "10s"},
                 {"name": f"Connect Sidecar Aliasing {self.id}", "alias_service": self.id},
             ]
+        if self.timeout_ms:
+            proxy.setdefault("config", {})[_TIMEOUT] = self.timeout_ms
         return sidecar
 
 
@@ -197,6 +203,7 @@ def parse(text: str) -> Definition | None:
             sidecar_port=int(sidecar["port"]),
             token=service.get("token", ""),
             external=external,
+            timeout_ms=Settings(proxy.get("config")).number(_TIMEOUT) or 0,
             address=external.host if external else proxy.get("local_service_address", LOOPBACK),
             tags=tuple(service.get("tags") or ()),
             meta={key: value for key, value in service["meta"].items() if key not in RESERVED_META},

@@ -14,9 +14,11 @@ from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
+from proconsul.host.services.service_options import check_timeout
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.local_addresses import can_bind
 from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.goduration import format_duration
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +39,8 @@ class InstanceRequest:
     meta: Mapping[str, str] = field(default_factory=dict)
     external: ExternalTarget | None = None
     """A service on another host. It replaces `address` and `port`, and names the operator's files."""
+    timeout_ms: int | None = None
+    """The time for a whole HTTP response. 0 and None are no limit."""
     is_repair: bool = False
     """True keeps the settings above for an instance that exists."""
     protocol: str = ""
@@ -66,6 +70,7 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
             f"{EDGE_SERVICE} is reserved for this machine's edge: choose another name"
         )
     _check_port(machine, wanted)
+    check_timeout(machine, wanted, request.protocol)
     client = machine.agent(AgentTokenKind.DNS)
     for upstream in wanted.upstreams:
         _warn_of_unknown_place(client, upstream, report)
@@ -112,6 +117,7 @@ def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
         address=request.address or LOOPBACK,
         tags=request.tags,
         meta=request.meta,
+        timeout_ms=request.timeout_ms or 0,
         sidecar_address=old.sidecar_address if old else "",
     )
 
@@ -140,6 +146,8 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
         yield "-external, or its options for TLS"
     if request.check_path not in ("", merged.check_path):
         yield f"-check {request.check_path}"
+    if request.timeout_ms not in (None, merged.timeout_ms):
+        yield "-timeout"
     yield from (f"-tag {tag}" for tag in request.tags if tag not in merged.tags)
     yield from (f"-meta {key}" for key in request.meta if merged.meta.get(key) != request.meta[key])
     present = {row.label: {row.port, *row.aliases} for row in merged.upstreams}
@@ -158,6 +166,8 @@ def _dropped(old: Definition, new: Definition) -> Iterator[str]:
         yield f"-address {old.address}"
     if old.check_path and not new.check_path:
         yield f"-check {old.check_path}"
+    if old.timeout_ms and not new.timeout_ms:
+        yield f"-timeout {format_duration(old.timeout_ms / 1000)}"
     if old.external and new.external and old.external.uses_tls and not new.external.uses_tls:
         yield "-tls"
 

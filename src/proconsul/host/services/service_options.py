@@ -9,8 +9,10 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, UNDECIDED_KEY
 from proconsul.domain.enrolment.token_claims import ServiceSettings
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.host.installed import Installed
 from proconsul.host.services.definition import Definition
+from proconsul.util.command_errors import UsageError
 
 
 def requested(
@@ -20,6 +22,16 @@ def requested(
     if protocol and protocol == _protocol(machine, service.name):
         protocol = ""
     return ServiceSettings(service.name, service.id, protocol, choice)
+
+
+def check_timeout(machine: Installed, service: Definition, protocol: str) -> None:
+    """Raises `UsageError` if the timeout would have no effect. An empty `protocol` is the present one."""
+    if not service.timeout_ms:
+        return
+    if not service.port:
+        raise UsageError("-timeout limits a service's responses, so give it to the called service")
+    if (protocol or _protocol(machine, service.name)) not in HTTP_PROTOCOLS:
+        raise UsageError("-timeout applies to HTTP requests, so add -protocol http, http2 or grpc")
 
 
 def are_in_force(machine: Installed, settings: ServiceSettings) -> bool:

@@ -32,6 +32,9 @@ from proconsul.mesh.envoy.single_identity import identity_filter
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
 
 CLUSTER_PREFIX = "exported~"
+NO_CLUSTER = "unknown"
+"""It refuses new connections while no instance is healthy. The service's cluster would try the others, and
+leave the decision to the caller, but a peer knows only the health of our gateways."""
 
 
 class GatewayExport(Struct, frozen=True):

@@ -21,7 +21,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.service_names import service_identity
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.exported import CLUSTER_PREFIX, GatewayExport, GatewayExports
+from proconsul.mesh.envoy.exported import CLUSTER_PREFIX, NO_CLUSTER, GatewayExport, GatewayExports
 from proconsul.mesh.envoy.mesh_gateway import LocalService
 from proconsul.mesh.envoy.names import service_sni
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
@@ -62,7 +62,9 @@ def collect_exports(
                 cluster = service_sni(
                     target.service, datacenter, trust.domain, subset=target.service_subset
                 )
-                services.append(GatewayExport(name, peers, cluster))
+                instances = endpoints.get((go_lower(target.service), target.service_subset), ())
+                is_down = bool(instances) and not any(row.healthy for row in instances)
+                services.append(GatewayExport(name, peers, NO_CLUSTER if is_down else cluster))
         yield
     leaf = None
     if any(service.upstream for service in services):

@@ -17,6 +17,8 @@ from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.util.goquote import go_quote as quote
 
 GATEWAY_POLICY = "gateway-policy"
+STREAM_IDLE_S = 300.0
+"""The default of `StreamIdleTimeout`."""
 REDIRECT_UNROUTED = "unrouted"
 REDIRECT_ALWAYS = "always"
 REDIRECT_NEVER = "never"

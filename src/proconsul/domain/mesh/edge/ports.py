@@ -45,14 +45,21 @@ def redirect_table(ports: Ports, port: int, policy: GatewayPolicyConfigEntry) ->
     if scheme_of(ports[port][0]) != "http" or policy.redirect_to_https == REDIRECT_NEVER:
         return {}
     secure: dict[str, int] = {}
-    for other in sorted(ports, key=lambda number: (number != HTTPS_PORT, number)):
-        if scheme_of(ports[other][0]) == "https":
-            secure = dict.fromkeys(_hostnames(ports[other]), policy.redirect_port or other) | secure
+    for other in secure_ports(ports):
+        secure = (
+            dict.fromkeys(routed_hostnames(ports[other]), policy.redirect_port or other) | secure
+        )
     if policy.redirect_to_https == REDIRECT_ALWAYS:
         return {ANY_HOST: policy.redirect_port or HTTPS_PORT} | secure
-    routed = _hostnames(ports[port])
+    routed = routed_hostnames(ports[port])
     unrouted = {host: secure[host] for host in secure if routed.isdisjoint(patterns_for(host))}
     return unrouted | dict.fromkeys(routed, 0)
+
+
+def secure_ports(ports: Ports) -> list[int]:
+    """Returns the ports for HTTPS: first 443, and then the others in ascending order."""
+    ordered = sorted(ports, key=lambda number: (number != HTTPS_PORT, number))
+    return [number for number in ordered if scheme_of(ports[number][0]) == "https"]
 
 
 def redirect_of(table: Mapping[str, int], host: str) -> int:
@@ -60,5 +67,6 @@ def redirect_of(table: Mapping[str, int], host: str) -> int:
     return table.get(most_specific(table, host), 0)
 
 
-def _hostnames(listeners: Sequence[ListenerBinding]) -> set[str]:
+def routed_hostnames(listeners: Sequence[ListenerBinding]) -> set[str]:
+    """Returns the names and wildcards for which these listeners have a route."""
     return {name for bound in listeners for row in bound.attachments for name in row.hostnames}

@@ -24,7 +24,10 @@ from envoy.extensions.http.early_header_mutation.header_mutation.v3 import (
 )
 from envoy.extensions.http.original_ip_detection.xff.v3.xff_pb2 import XffConfig
 
-from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.gateway_policy import (
+    STREAM_IDLE_S,
+    GatewayPolicyConfigEntry,
+)
 from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, IPPROTO_TCP, TCP_USER_TIMEOUT, duration
 from proconsul.mesh.envoy.http import limit_connection_age
 from proconsul.mesh.envoy.resources import edit_configs, pack
@@ -33,7 +36,6 @@ from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 CONNECTION_S_MAX = 300.0
 """After this time, a client has to send new requests on a new connection, which has the current policy."""
 HEADERS_TIMEOUT_S = 30.0
-STREAM_IDLE_S = 300.0
 FLUSH_S = 3600.0
 """The time for the buffered end of an HTTP/2 response. Progress does not restart this timer."""
 STREAMS_MAX = 100

@@ -24,7 +24,12 @@ from proconsul.domain.mesh.edge.binding import (
     bind_checked,
     check_route,
 )
-from proconsul.domain.mesh.edge.ports import listeners_by_port, redirect_table
+from proconsul.domain.mesh.edge.ports import (
+    listeners_by_port,
+    redirect_table,
+    routed_hostnames,
+    secure_ports,
+)
 from proconsul.domain.mesh.edge.protection import (
     UNVERIFIED_BACKEND,
     is_unverified,
@@ -43,7 +48,7 @@ from proconsul.mesh.envoy.edge.certificates import (
 from proconsul.mesh.envoy.edge.challenges import add_challenges
 from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
 from proconsul.mesh.envoy.edge.policies import add_policies, limit_port
-from proconsul.mesh.envoy.edge.redirects import add_redirects
+from proconsul.mesh.envoy.edge.redirects import add_offloaded, add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
@@ -167,11 +172,18 @@ def _add_routes(
     }
     inputs = replace(inputs, protected=protected_services(binding.listeners))
     add_policies(assembly, [bound for rows in ports.values() for bound in rows], inputs)
+    by_port = {}
     for port, listeners in ports.items():
         routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
         routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
         limit_port(routes, inputs)
+        by_port[port] = routes
+    secure = secure_ports(ports)
+    for port, routes in by_port.items():
+        if secure and port not in secure and policy.trusted_proxies:
+            # A firewall may hide further TLS ports, so the proxy must not lead to those.
+            add_offloaded(routes, by_port[secure[0]], routed_hostnames(ports[port]))
         add_redirects(routes, redirect_table(ports, port, policy))
-        if not any(bound.listener.tls.is_enabled for bound in listeners):
+        if port not in secure:
             add_challenges(routes, thumbprints)
         assembly.resources.append(XdsResource.of(routes.name, routes))

@@ -1,10 +1,11 @@
-"""The routes that precede those of users on the plaintext ports of an API gateway."""
+"""What the plaintext ports of an API gateway do with requests for the hosts of its TLS ports."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
 from envoy.config.route.v3.route_components_pb2 import (
+    HeaderMatcher,
     RedirectAction,
     Route,
     RouteMatch,
@@ -12,9 +13,28 @@ from envoy.config.route.v3.route_components_pb2 import (
 )
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
-from proconsul.domain.mesh.edge.hostnames import most_specific
+from proconsul.domain.mesh.edge.hostnames import most_specific, patterns_for
 from proconsul.domain.mesh.edge.ports import HTTPS_PORT, UNREDIRECTED_PATH, redirect_of
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
+
+
+def add_offloaded(routes: RouteConfiguration, secure: RouteConfiguration, routed: set[str]) -> None:
+    """Gives requests whose TLS a trusted proxy has ended the `secure` routes, with all their protection.
+
+    Hosts that are `routed` on the plaintext port stay as they are. Other clients cannot set the header.
+    """
+    existing = {host.domains[0]: host for host in routes.virtual_hosts}
+    for original in secure.virtual_hosts:
+        domain = original.domains[0]
+        if routed.isdisjoint(patterns_for(domain)):
+            host = existing[domain] if domain in existing else routes.virtual_hosts.add()
+            host.CopyFrom(original)
+            for route in host.routes:
+                route.match.headers.append(_was_secure())
+
+
+def _was_secure(*, invert: bool = False) -> HeaderMatcher:
+    return header_matcher("x-forwarded-proto", string_matcher(exact="https"), invert=invert)
 
 
 def add_redirects(routes: RouteConfiguration, targets: Mapping[str, int]) -> None:
@@ -44,7 +64,7 @@ def _redirects(port: int) -> list[Route]:
     """Status 308 keeps the method. If a trusted proxy has ended TLS, a redirect would loop."""
     conditions = [
         header_matcher(":path", string_matcher(prefix=UNREDIRECTED_PATH), invert=True),
-        header_matcher("x-forwarded-proto", string_matcher(exact="https"), invert=True),
+        _was_secure(invert=True),
     ]
     action = RedirectAction(https_redirect=True, response_code="PERMANENT_REDIRECT")
     match = RouteMatch(prefix="/", headers=conditions)
