@@ -124,6 +124,7 @@ nav:
           - Config entries: reference/config-entries.md
           - API gateway: reference/api-gateway.md
           - Routes of API gateways: reference/gateway-routes.md
+          - What proxies change: reference/proxied-traffic.md
           - Certificates by ACME: reference/acme.md
           - Envoy extensions: reference/envoy-extensions.md
           - ACL rules: reference/acl-rules.md

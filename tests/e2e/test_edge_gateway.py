@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -59,6 +60,18 @@ def test_only_a_host_without_a_plaintext_route_is_redirected(edge: EdgeSite) -> 
     assert edge.request("http://www.shop.test/.well-known/acme-challenge/a").status == 404
 
 
+def test_a_trusted_proxy_that_has_ended_tls_reaches_the_secure_routes(edge: EdgeSite) -> None:
+    url = "http://www.shop.test/"
+    offloaded = {"x-forwarded-proto": "https"}
+    assert edge.request(url, offloaded, source=BALANCER).status == 200
+    assert edge.request(url, source=BALANCER).status == 308
+    assert edge.request(url, offloaded, source=CLIENT).status == 308
+    for target in (url, "https://www.shop.test/"):  # The absolute form names a scheme, too.
+        with closing(edge.connect(url, CLIENT)) as connection:
+            connection.request("GET", f"{target}.well-known/acme-challenge/a", headers=offloaded)
+            assert connection.getresponse().status in (403, 404)
+
+
 def assert_believes_only_the_balancer(edge: EdgeSite, url: str) -> None:
     seen = edge.request(url, FORGED, source=CLIENT).echo["headers"]
     assert (seen["x-forwarded-for"], seen["x-forwarded-proto"]) == (CLIENT, "http")
@@ -75,11 +88,10 @@ def test_only_a_trusted_proxy_can_name_another_client(edge: EdgeSite) -> None:
     assert_believes_only_the_balancer(edge, "http://a.test/")
 
 
-def test_requests_are_normalised(edge: EdgeSite) -> None:
-    assert edge.request("http://a.test/v2/..//x/%2e%2e/y").echo["path"] == "/y"
-    assert edge.request("http://a.test/x%2Fy").headers["location"] == "/x/y"
-    assert not edge.request("http://a.test/%2Fevil.test").headers["location"].startswith("//")
-    assert edge.request("http://a.test/", {"x_forwarded_for": "1"}).status == 400
+def test_requests_arrive_as_they_were_sent(edge: EdgeSite) -> None:
+    for path in ("/v2/..//x/%2e%2e/y", "/repos/team%2Fshop"):
+        assert edge.request(f"http://a.test{path}").echo["path"] == path
+    assert edge.request("http://a.test/", {"api_key": "1"}).echo["headers"]["api_key"] == "1"
     for host in ("a.test:443", "A.test."):
         assert edge.request("http://a.test/", {"Host": host}).status == 200
 

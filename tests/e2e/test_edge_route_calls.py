@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from proconsul.dev.waiting import Missing, until
-from proconsul.mesh.envoy.routes import HANDSHAKES_S, REQUEST_TIMEOUT_S
+from proconsul.mesh.envoy_process.bootstrap import INGRESS_DRAIN_S
 from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, EdgeSite, listener, running_edge
 from tests.support.edge_routes import bearer, provider, rule, token_of
@@ -115,7 +115,7 @@ def test_streams_outlast_the_default_timeout_and_a_change_of_their_route(edge: E
             streams.append((client, backend))
         edge.route("streams", "a", Hostnames=["streams.test"])
         edge.wait_for(200, "http://streams.test/")
-        time.sleep(HANDSHAKES_S + REQUEST_TIMEOUT_S + 1)
+        time.sleep(2 * INGRESS_DRAIN_S + 1)
         for client, backend in streams:
             backend.sendall(b"late")
             assert b"late" in client.recv(65536)

@@ -79,9 +79,9 @@ def test_an_application_cannot_have_a_request_repeated(site: Site) -> None:
     assert site.web.admin.stats("upstream_rq_retry$") == retries
 
 
-def test_the_default_timeout_begins_after_the_handshake_and_repeats_nothing(site: Site) -> None:
+def test_a_slow_request_neither_times_out_nor_is_repeated(site: Site) -> None:
     site.configure("http", "local")
-    becomes(lambda: "per_try_timeout" in str(site.web.admin.api.get("/config_dump")), True)
+    becomes(lambda: "'timeout': '4s'" in str(site.web.admin.api.get("/config_dump")), False)
     address = ("127.0.0.1", site.web.upstream_ports["api"])
     client = Api(lambda limit: site.mesh.world.network.connect(site.web.host, address, limit), 40)
 
@@ -101,7 +101,7 @@ def test_the_default_timeout_begins_after_the_handshake_and_repeats_nothing(site
         statuses = pool.map(status, (13_000, 18_000))
         time.sleep(2.5)
         frozen.close()
-        assert list(statuses) == [200, 504]
+        assert list(statuses) == [200, 200]
     assert arrivals() == before + 2
 
 

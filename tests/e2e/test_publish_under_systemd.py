@@ -136,7 +136,7 @@ def _publish_a_service_with_callers(machine: Machine) -> None:
     with _traffic("traffic POST 127.0.0.1:5000/{fast,slow,new,new}", machine) as calls:
         assert "calls of office" in machine.tries(STEPS["path"], SLOW_S)[0]
         machine.types(f"{STEPS['path'].strip()} -protocol http", SLOW_S)
-        until_seen(machine, "curl -si localhost:5000", "server: envoy")
+        until_seen(machine, "curl -si localhost:5000", "x-envoy-upstream-service-time")
         machine.types("curl -fsS localhost:5000/slow")  # It outlasts Envoy's drain time.
     assert not _failed(calls)
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from proconsul.mesh.envoy.edge import backends
 from tests.interop.edge_router import EdgeRouter, edge_router
 from tests.support.edge_routes import Json, route, rule
 
@@ -129,16 +128,6 @@ async def test_the_timeouts_of_a_route_replace_those_of_the_resolver(edge: EdgeR
     )
     for path, status in {"/request": 504, "/idle": 504, "/resolver": 504, "/longer": 200}.items():
         assert (await edge.call(path, {"delay-head": "2"})).status == status, path
-
-
-async def test_the_default_timeout_does_not_cut_a_response_that_has_begun(
-    edge: EdgeRouter, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(backends, "REQUEST_TIMEOUT_S", 1.5)
-    await edge.configure(route("r", rule("/")))
-    assert (await edge.call("/stuck", {"delay-head": "3"})).status == 504
-    assert (await edge.call("/stream", {"delay-body": "3"})).service == "a"
-    assert edge.received.count("/stuck") == 1
 
 
 async def test_cors_allows_only_the_listed_origins(edge: EdgeRouter) -> None:

@@ -46,7 +46,7 @@ _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-t
 
 DRAIN_S = 1
 INGRESS_DRAIN_S = 15
-"""Envoy's default route timeout, since a drain also cuts the other services of a port."""
+"""It lets most requests finish, since a drain also cuts the other services of a port."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import READ, WRITE, PolicyRules, Resource, Rule
@@ -18,13 +19,14 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
+from proconsul.mesh.envoy.edge import gateway as edge_gateway
 from proconsul.mesh.envoy.edge import routes
 from proconsul.mesh.envoy.errors import ProxyDeniedError
 from proconsul.mesh.envoy.resources import LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.mesh.proxycfg import fetch
 from proconsul.rpc import methods
 from tests.support.certs import TestAuthority
-from tests.support.edge_entries import Json, gateway, http_route, listener, rule
+from tests.support.edge_entries import NEEDS_JWT, Json, gateway, http_route, listener, rule
 from tests.support.imports_support import Importer, addresses, entry
 from tests.support.proxy_support import running_agent, sidecar_row
 from tests.unit.mesh.proxycfg.test_calling_peers import EAST_DB, serving
@@ -99,6 +101,45 @@ async def test_a_backend_in_a_branch_is_called_through_our_gateways_with_its_roo
 async def test_a_listener_without_a_certificate_never_serves_plaintext(tls: Json) -> None:
     async with edge(listener("plain", 80), listener("secure", 443, TLS=tls)) as cluster:
         assert set((await cluster.resources()).of_type(LISTENER)) == {"http:0.0.0.0:80"}
+
+
+@pytest.mark.parametrize("proxies", [["10.1.0.0/16"], []])
+async def test_offloaded_requests_get_the_routes_of_the_first_tls_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, proxies: list[str]
+) -> None:
+    def route(host: str, on: str, **fields: Any) -> Json:
+        parents = [{"Name": "edge", "SectionName": on}]
+        return http_route(f"{host}-{on}", rule("db", **fields), Hostnames=[host], Parents=parents)
+
+    policy = entry("gateway-policy", "edge", TrustedProxies=proxies)
+    build = edge_gateway._add_routes
+    monkeypatch.setattr(edge_gateway, "_add_routes", lambda *given: build(*given[:3], policy, {}))
+    listeners = listener("plain", 80), listener("hidden", 81, "a"), listener("secure", 443, "a")
+    async with edge(*listeners) as cluster:
+        store(cluster, certificate(tmp_path, "a"))
+        store_routes(
+            cluster,
+            route("shop.test", "secure", Filters=NEEDS_JWT),
+            route("staff.test", "hidden"),
+            route("both.test", "secure"),
+            route("both.test", "plain"),
+        )
+        found = (await cluster.resources()).of_type(ROUTE)
+    plain, secure = (
+        {
+            row.name: row
+            for host in RouteConfiguration.FromString(found[port].body).virtual_hosts
+            for row in host.routes
+            if row.HasField("route")
+        }
+        for port in ("80", "443")
+    )
+    if proxies:
+        copy = plain.pop("shop.test-secure")
+        condition = copy.match.headers.pop()
+        assert (condition.name, condition.string_match.exact) == ("x-forwarded-proto", "https")
+        assert copy == secure["shop.test-secure"]
+    assert set(plain) == {"both.test-plain"}
 
 
 async def test_a_renewal_changes_only_a_secret_and_a_withheld_key_nothing(tmp_path: Path) -> None:
