@@ -54,17 +54,20 @@ def test_no_spelling_of_a_protected_path_takes_the_open_rule(edge: EdgeSite) -> 
 
 def test_no_tunnel_leads_past_the_routes(edge: EdgeSite) -> None:
     assert status_of(edge, "CONNECT a.test:80") in (403, 404)
-    assert status_of(edge, "GET /", f"{UPGRADE}other\r\n") == 403
     assert status_of(edge, "POST /", f"{UPGRADE}WebSocket\r\n") == 403
-    seen = edge.request("http://a.test/", {"Connection": "upgrade", "Upgrade": "h2c"})
-    assert "upgrade" not in seen.echo["headers"]
+    for name in ("h2c", "other"):
+        seen = edge.request("http://a.test/", {"Connection": "upgrade", "Upgrade": name})
+        assert "upgrade" not in seen.echo["headers"]
 
 
 def test_a_client_that_trickles_its_headers_is_cut(edge: EdgeSite) -> None:
     edge.configure(
-        "gateway-policy", "edge", RequestHeadersTimeout="2s", HeadersWithUnderscoresAction="ALLOW"
+        "gateway-policy",
+        "edge",
+        RequestHeadersTimeout="2s",
+        HeadersWithUnderscoresAction="REJECT_REQUEST",
     )
-    edge.wait_for(200, "http://a.test/", headers={"a_b": "1"})
+    edge.wait_for(400, "http://a.test/", headers={"a_b": "1"})
     with socket.create_connection((edge.address, HTTP_PORT), 1) as client:
         client.sendall(b"GET / HTTP/1.1\r\nHost: ")
         for _ in range(20):

@@ -198,7 +198,7 @@ class Callers:
             try:
                 client.writer.write(request.encode())
                 head = (await client.reader.readuntil(b"\r\n\r\n")).decode()
-                length = int(head.partition("content-length:")[2].split()[0])
+                length = int(head.lower().partition("content-length:")[2].split()[0])
                 return int(head.split()[1]), head + (
                     await client.reader.readexactly(length)
                 ).decode()

@@ -7,6 +7,8 @@ adds the limits for visitors.
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from envoy.config.core.v3.protocol_pb2 import Http1ProtocolOptions
 from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
@@ -41,10 +43,12 @@ DEFAULT_HOST = "localhost"
 HTTP1_LINGER_S = 1
 HTTP2_LINGER_S = 300
 _UPGRADE = "websocket"
-_OTHER_UPGRADES = "(?i).{0,8}|.{10,}|" + "|".join(
-    f"{_UPGRADE[:index]}[^{letter}].*" for index, letter in enumerate(_UPGRADE)
+_DEVIATIONS = "|".join(
+    f"{_UPGRADE[:at]}[^{letter}[:^ascii:]]" for at, letter in enumerate(_UPGRADE)
 )
-"""All names except `_UPGRADE`, as RE2 has no negation. After h2c or TLS, no rule would see the requests."""
+_OTHER_UPGRADES = ("[ -~]{0,8}|[ -~]{10,}", f"(?i:{_DEVIATIONS})[ -~]*")
+"""All names except `_UPGRADE`, as RE2 has no negation. After h2c or TLS, no rule would see the requests.
+A single pattern would exceed the size that Envoy accepts by default."""
 
 
 def new_manager(protocol: str) -> HttpConnectionManager:
@@ -53,15 +57,16 @@ def new_manager(protocol: str) -> HttpConnectionManager:
         upgrade_configs=[{"upgrade_type": _UPGRADE}],
         server_header_transformation="PASS_THROUGH",
         proxy_100_continue=True,
-        stream_idle_timeout={},  # 0 is no limit. TCP keepalive finds a dead end.
-        delayed_close_timeout={},
+        stream_idle_timeout=timedelta(0),  # 0 is no limit. TCP keepalive finds a dead end.
+        delayed_close_timeout=timedelta(0),  # It waits for a slow reader, and then closes.
         common_http_protocol_options={"max_headers_count": {"value": HEADER_COUNT_MAX}},
     )
     http1 = manager.http_protocol_options
     http1.accept_http_10 = True
     http1.default_host_for_http_10 = DEFAULT_HOST
     http1.allow_custom_methods = True
-    http1.ignore_http_11_upgrade.add(safe_regex={"regex": _OTHER_UPGRADES})
+    for pattern in _OTHER_UPGRADES:
+        http1.ignore_http_11_upgrade.add(safe_regex={"regex": pattern})
     _preserve_case(http1)
     http2 = manager.http2_protocol_options
     http2.initial_connection_window_size.value = CONNECTION_WINDOW_BYTES

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
+import re2
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
@@ -35,9 +34,9 @@ async def test_silence_ends_nothing_inside_the_mesh() -> None:
 
 async def test_every_upgrade_except_websocket_is_ignored() -> None:
     manager = HttpConnectionManager.FromString(await public_filter("http"))
-    (ignored,) = manager.http_protocol_options.ignore_http_11_upgrade
+    ignored = [row.safe_regex.regex for row in manager.http_protocol_options.ignore_http_11_upgrade]
     names = ("TLS/1.2", "h2c", "websockeT", "websockey", "xebsocket", "websocket2", "web")
-    kept = [name for name in names if not re.fullmatch(ignored.safe_regex.regex, name)]
+    kept = [name for name in names if not any(re2.fullmatch(row, name) for row in ignored)]
     assert kept == ["websockeT"]
     assert [row.upgrade_type for row in manager.upgrade_configs] == ["websocket"]
 
