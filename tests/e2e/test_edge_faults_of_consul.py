@@ -74,8 +74,8 @@ def test_a_rewrite_to_the_root_leaves_one_slash(edge: EdgeSite) -> None:
     assert reached(edge, "/strip") == ("a", "/")
 
 
-def test_a_path_is_normalised_before_it_is_routed(edge: EdgeSite) -> None:
-    assert reached(edge, "/v2/../x/a") == ("a", "/x/a")
+def test_dots_in_a_path_count_for_its_route(edge: EdgeSite) -> None:
+    assert reached(edge, "/v2/../x/a") == ("a", "/v2/../x/a")
 
 
 def test_the_port_in_the_host_does_not_matter(edge: EdgeSite) -> None:

@@ -106,7 +106,7 @@ def _beside_host(prefix: str) -> list[Json]:
         ),
         ("Invalid routes", _route(_path("regex", "(")), _route(_path("regex", "/(a)"))),
         ("Invalid routes", _header("%ENVIRONMENT(NAME)%"), _header("%PROTOCOL%")),
-        ("normalises paths", _route(), _route(Parents=[{"Name": "other"}])),
+        ("limits slow and idle", _route(), _route(Parents=[{"Name": "other"}])),
         ("forwarding headers", _route(), []),
     ],
 )

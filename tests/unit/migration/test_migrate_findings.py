@@ -137,6 +137,17 @@ def test_the_warnings_of_validate_are_passed_on() -> None:
     assert "bootstrap_expect = 2" in str(findings.warnings)
 
 
+def test_a_mesh_with_http_is_told_of_consuls_timeout() -> None:
+    findings = Findings()
+    defaults = from_map(
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+    )
+    findings.store.tables.config_entries["proxy-defaults", "global"] = defaults
+    check_differences(findings)
+    affected = [rows for title, rows in findings.differences.items() if "Consul's 15 s" in title]
+    assert affected == [["proxy-defaults/global"]]
+
+
 def test_an_empty_cluster_notices_no_difference() -> None:
     findings = Findings()
     findings.check_configuration([], ["-bind=127.0.0.1"], {})

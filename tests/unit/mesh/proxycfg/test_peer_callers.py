@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
 from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
     SPIFFECertValidatorConfig,
@@ -13,17 +14,23 @@ from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 i
 from msgspec.structs import replace
 
 from proconsul.domain import errors
-from proconsul.domain.catalog.types import MESH_GATEWAY, ConnectProxyConfig, NodeService
+from proconsul.domain.catalog.types import (
+    MESH_GATEWAY,
+    ConnectProxyConfig,
+    HealthCheck,
+    NodeService,
+    RegisterRequest,
+)
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.intentions.types import ALLOW, IndexedIntentionMatches, Intention
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import IndexedTrustBundles
 from proconsul.mesh.envoy import tls
-from proconsul.mesh.envoy.resources import LISTENER, SECRET, ResourceSet
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, SECRET, ResourceSet
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from tests.interop.peer_callers_support import Authority
-from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
+from tests.support.mesh_in_memory import NODE, MeshInMemory, settle, sidecar
 from tests.support.peer_support import root
 from tests.support.proxy_support import running_agent
 from tests.support.waiting import until
@@ -81,6 +88,31 @@ async def test_proxies_without_agents_follow_exports_and_the_deletion_of_a_peeri
         mesh.apply(MessageType.PEERING_TERMINATE, p.TerminateRequest(peering.id))
         await settle()
         assert not any(map(server_names, served.values()))
+
+
+async def test_a_peers_connection_leads_nowhere_while_no_instance_is_healthy() -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        mesh.register(DB)
+        mesh.register(GATEWAY)
+        mesh.set_token(GATEWAY.id)
+        peering = p.Peering("00000000-0000-0000-0000-000000000001", "acme")
+        mesh.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering))
+        mesh.apply(MessageType.PEERING_TRUST_BUNDLE_WRITE, p.BundleWriteRequest(ACME))
+        export = {"Name": "db", "Consumers": [{"Peer": "acme"}]}
+        mesh.write("exported-services", "default", Services=[export])
+        served = mesh.serve(scope, "gw")
+        for status in ("passing", "critical", "warning"):
+            check = HealthCheck(NODE, "up", "up", status, service_id=DB.id)
+            mesh.apply(
+                MessageType.REGISTER, RegisterRequest(node=NODE, address="10.9.0.1", check=check)
+            )
+            await settle()
+            (listener,) = served["gw"].of_type(LISTENER).values()
+            chains = Listener.FromString(listener.body).filter_chains
+            (chain,) = (row for row in chains if ".acme.external." in row.name)
+            cluster = TcpProxy.FromString(chain.filters[-1].typed_config.value).cluster
+            assert (cluster in served["gw"].of_type(CLUSTER)) == (status != "critical")
 
 
 @pytest.mark.parametrize("proxy", [DB, GATEWAY], ids=["sidecar", "gateway"])
