@@ -187,6 +187,11 @@ def promtool() -> str:
     return _daemon("bin/promtool")
 
 
+def nginx() -> str:
+    """Returns the path of the web server."""
+    return _daemon("sbin/nginx")
+
+
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
     return _daemon("sbin/unbound")
