@@ -39,5 +39,6 @@ def test_a_gateway_runs_a_script_and_asks_authorizers(worlds: Worlds, tmp_path: 
         for site in ("http://a.test/", "https://a.test/"):
             edge.wait_for(402, f"{site}secret")
             assert edge.wait_for(200, site).echo["headers"]["x-script"] == "1"
+            assert edge.request(f"{site}x/../secret").status == 403
         wait(lambda: status_on(unchecked, "/secret") == 0)
         assert set(edge.admin.stats("update_rejected").values()) == {0}

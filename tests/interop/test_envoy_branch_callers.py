@@ -22,7 +22,7 @@ from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.intentions.disconnects import Disconnect, with_disconnect
-from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
+from proconsul.domain.mesh.intentions.types import ClaimForwarding, IndexedIntentionMatches
 from proconsul.mesh.envoy.forwarding import gateway_hint
 from proconsul.mesh.envoy.names import caller_hints, service_sni
 from proconsul.mesh.proxycfg import fetch
@@ -55,10 +55,10 @@ class Centre:
         self.cluster = cluster
         self.branches = branches
 
-    def intend(self, rules: model.Rules) -> None:
+    def intend(self, rules: model.Rules, **fields: Any) -> None:
         """Sets the intentions of both services, and publishes the present branches."""
         rows = model.ranked(model.entries_of(rules))
-        matches = IndexedIntentionMatches(matches=[rows], branches=tuple(self.branches))
+        matches = IndexedIntentionMatches(matches=[rows], branches=tuple(self.branches), **fields)
         self.cluster.servers.set(methods.INTENTION_MATCH, matches)
         self.cluster.trust(self.cluster.ours)
 
@@ -168,6 +168,30 @@ async def test_generated_intentions_admit_what_the_model_does(
             centre.intend(rules)
             await asyncio.sleep(0.3)  # Calls before the update would only have to be repeated.
             await centre.cluster.until(partial(first_difference, rules, calls), None)
+
+
+async def test_a_branch_cannot_send_a_visitors_claims_even_under_the_edges_name(
+    tmp_path: Path,
+) -> None:
+    async with centre_in(tmp_path, proxies=["api"], default_allows=True) as centre:
+        centre.intend(
+            {("db", "shop1", "*"): "allow"}, claims=ClaimForwarding(("x-user",), ("edge",))
+        )
+
+        async def received(datacenter: str) -> str:
+            leaf = centre.leaf(datacenter, "edge")
+            headers = "X-User: claims\r\nx_user: twin\r\napi_key: kept\r\n"
+            return await centre.request(leaf, caller_hints("edge", datacenter), "/", headers)
+
+        async def is_admitted() -> bool:
+            return bool(await received("shop1"))
+
+        await centre.cluster.until(is_admitted)
+        for datacenter, expected in (("shop1", ["kept"]), ("dc1", ["claims", "kept"])):
+            request = await received(datacenter)
+            assert [
+                word for word in ("claims", "twin", "kept") if f": {word}" in request
+            ] == expected
 
 
 def resume(file: Path, port: int, second: Sequence[str], version: ssl.TLSVersion) -> bool:

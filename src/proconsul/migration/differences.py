@@ -14,6 +14,7 @@ from proconsul.migration import detectors as d
 from proconsul.migration.detectors import Difference
 from proconsul.migration.edge import EDGE_DIFFERENCES
 from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway
+from proconsul.migration.permissions import narrowed_allowances, widened_denials
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, INTENTIONS, POLICIES
 
 
@@ -145,11 +146,15 @@ DIFFERENCES = (
         "A revoked intention ends open connections",
         d.either(d.entries_where("service-intentions"), d.rows_where(INTENTIONS)),
     ),
+    Difference("A denied path is denied in all its spellings", widened_denials),
+    Difference("An allowed path does not include a .. that may leave it", narrowed_allowances),
     Difference(
-        "A denied path is denied in all its spellings",
-        d.entries_where(
-            "service-intentions", lambda entry: any(row.permissions for row in entry.sources or ())
-        ),
+        "Only an API gateway can send the header with a JWT's claims",
+        d.entries_where("jwt-provider", attrgetter("forwarding")),
+    ),
+    Difference(
+        "A proxy with an authorizer refuses paths with dot segments",
+        d.extensions_where(lambda row: row.name == scope.EXT_AUTHZ),
     ),
     Difference(
         "An intention that restricts a source denies its other spellings", d.sources_in_another_case

@@ -57,6 +57,7 @@ from proconsul.util.unsupported import KINDS as UNSUPPORTED_KINDS
 T = TypeVar("T")
 E = TypeVar("E", bound=c.ConfigEntry)
 
+_OF_KIND = "config-entries-of-kind"
 _RECORD = MessageType.CONFIG_ENTRY
 _Check: TypeAlias = Callable[[Tables, str, str, c.ConfigEntry | None], None]
 _CHECKS: Sequence[_Check] = (config_graph.check, intention_graph.check)
@@ -148,6 +149,7 @@ def _note_change(tx: Transaction, kind: str) -> None:
     ):
         tx.bump(index)
     tx.touch(_index_of(kind))
+    tx.touch((_OF_KIND, kind))
     if tx.t.intentions_migrated:
         tx.bump(CONFIG_ENTRIES)  # as in Consul, but without waking the discovery chains
 
@@ -234,6 +236,12 @@ class ConfigEntryQueries:
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)
         return self._result(kind, [rows[key] for key in keys])
+
+    def all_of_type(self, type_: type[E]) -> QueryResult[list[E]]:
+        """Returns the entries of one kind, with a watch for only that kind."""
+        index, entries, _ = self.all(type_.KIND)
+        watch = Watch(self._watches, ((_OF_KIND, type_.KIND),))
+        return QueryResult(index, cast("list[E]", entries), watch)
 
     def of_intentions(self) -> Steps[QueryResult[list[c.ConfigEntry]]]:
         """Returns an entry for each destination that had intentions at the first step, sorted by name."""

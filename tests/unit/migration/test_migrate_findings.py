@@ -156,6 +156,26 @@ def test_an_empty_cluster_notices_no_difference() -> None:
     assert findings.differences == {}
 
 
+def test_only_the_denials_that_become_wider_are_listed() -> None:
+    headers = [{"Name": "Host", "Exact": "staff.test"}, {"Name": "x-key", "Exact": "secret"}]
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/admin", "Methods": ["GET"]}},
+        {"Action": "deny", "HTTP": {"Header": headers}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/v1"}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/"}},
+    ]
+    sources = [{"Name": "web", "Permissions": permissions}]
+    findings = Findings()
+    findings.store.tables.config_entries["service-intentions", "db"] = from_map(
+        {"Kind": "service-intentions", "Name": "db", "Sources": sources}
+    )
+    check_differences(findings)
+    assert findings.differences["A denied path is denied in all its spellings"] == [
+        "service-intentions/db from web (/admin, HEAD)",
+        "service-intentions/db from web (host staff.test, header x-key)",
+    ]
+
+
 def test_differences_name_the_objects_that_they_affect() -> None:
     findings = Findings()
     findings.check_configuration([], ["-bind=127.0.0.1", "-ui"], {})

@@ -174,7 +174,7 @@ class UrlExplainer:
         outer = self._ending_with(*hops)
         if share.step.fault:
             return outer
-        call = MeshCall(placed.trace.gateway, share.service, placed.datacenter)
+        call = MeshCall(placed.trace.gateway, share.service, placed.datacenter, path=share.path)
         inner = await diagnose_and_measure(self._facts_of(call), self._token, self._rpc)
         verdict = worst((outer.verdict, inner.verdict))
         paths = []

@@ -42,6 +42,8 @@ class MeshCall(NamedTuple):
     """If it is set, the source runs in this peer, and `datacenter` is that of the destination."""
     upstream_port: str = ""
     """If it is set, only upstreams with this local port count."""
+    path: str = ""
+    """If it is set, only HTTP requests for this path count."""
 
 
 class Fact(NamedTuple):

@@ -27,6 +27,7 @@ from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, fits
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
@@ -92,7 +93,7 @@ def intention_hop(
         return hop.works(f"{name} allows the call.")
     if grant is False:
         return hop.fails(intentions.DENIED.found(f"{name} denies the call.", remedy=remedy))
-    hop = _by_permissions(hop, name, grant)
+    hop = _by_path(hop, name, grant, facts.call.path) or _by_permissions(hop, name, grant)
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
@@ -134,6 +135,19 @@ def _by_default(
     if facts.default_allows:
         return hop.works("No intention matches, and the default policy allows the call.")
     return hop.fails(intentions.DENIED_BY_DEFAULT.found(remedy=remedy))
+
+
+def _by_path(hop: Hop, name: str, grant: Sequence[IntentionPermission], path: str) -> Hop | None:
+    """Evaluates a list of allowed paths, as `services publish` writes it. Returns None for other rules."""
+    for rule in grant if path and not fits(UNRESOLVED_PATH, path) else ():
+        if rule.action == ixn.DENY and rule.http in _EVERY_REQUEST:
+            return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} denies this path."))
+        http = rule.http
+        if rule.action != ixn.ALLOW or not http or http.path_regex or http.header or http.methods:
+            break
+        if path == http.path_exact or (http.path_prefix and path.startswith(http.path_prefix)):
+            return hop.works(f"{name} allows this path.")
+    return None
 
 
 def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Hop:

@@ -125,6 +125,8 @@ class EdgeStep(GoStruct, frozen=True):
 class BackendShare(GoStruct, frozen=True):
     service: str
     step: EdgeStep
+    path: str = ""
+    """The path that the service gets. It is empty if it may have been rewritten."""
 
 
 class EdgeTrace(GoStruct, frozen=True):

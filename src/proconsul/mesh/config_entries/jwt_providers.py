@@ -8,14 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
 from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_INTENTIONS,
+    APIGatewayConfigEntry,
     ConfigEntry,
     JWTProviderConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.resolve import Find
-from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.intentions.types import ClaimForwarding, Intention
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -43,6 +46,19 @@ def providers_for(
             if (entry := _find(find, name))
         ]
     )
+
+
+def claim_forwarding(store: Store, *, is_branch: bool) -> QueryResult[ClaimForwarding | None]:
+    """Returns who may send claims in which headers, or None if no provider forwards any."""
+    index, providers, watch = store.config_entries.all_of_type(JWTProviderConfigEntry)
+    if not (headers := claim_headers(providers)):
+        return QueryResult(index, None, watch)
+    _, gateways, of_gateways = store.config_entries.all_of_type(APIGatewayConfigEntry)
+    names = {gateway.name for gateway in gateways}
+    if is_branch:  # It does not get the edge's entry.
+        names.add(EDGE_SERVICE)
+    claims = ClaimForwarding(tuple(sorted(headers)), tuple(sorted(names)))
+    return QueryResult(index, claims, watch.merged(of_gateways))
 
 
 def require_providers(store: Store, entry: ConfigEntry) -> None:

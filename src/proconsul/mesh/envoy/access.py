@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
-from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, folded
+from proconsul.domain.mesh.intentions.types import (
+    WILDCARD,
+    BySource,
+    ClaimForwarding,
+    Intention,
+    folded,
+)
 from proconsul.domain.mesh.rules import Grant, allows_something, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy.tls import PeerTrust
@@ -41,6 +47,7 @@ class ServiceAccess(Struct, frozen=True):
     """The access for each branch except ours. Only `branch_callers` reads it."""
     datacenter: str = ""
     """If it is set, only the services of this datacenter are meant."""
+    claims: ClaimForwarding = ClaimForwarding()
 
     @property
     def admits_anybody(self) -> bool:
@@ -73,7 +80,7 @@ class ServiceAccess(Struct, frozen=True):
     def of_peer(self, peer: PeerTrust) -> ServiceAccess:
         """Returns the access for the services of a peer."""
         access = self.peers.get(peer.name) or ServiceAccess({}, self.other_peers)
-        return replace(access, origin=peer.origin)
+        return replace(access, origin=peer.origin, claims=self.claims)
 
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
@@ -120,7 +127,8 @@ def with_datacenters(
 
     def access_from(datacenter: str) -> ServiceAccess:
         site = CallerSite.of(datacenter, here, branches)
-        return _of_cluster(site.select(ours), site.allows_by_default(default_allows), usable)
+        own = _of_cluster(site.select(ours), site.allows_by_default(default_allows), usable)
+        return replace(own, claims=access.claims)
 
     confined = set(branches) - {here}
     members = {*named, here} - {*confined, *access.removed_datacenters, ALL_BRANCHES}

@@ -33,6 +33,7 @@ from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
 from proconsul.mesh.envoy.caller_leases import CallerLeases
 from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.forged_headers import remove_forged_headers
 from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.mesh.envoy.jwt import keys_cluster
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
@@ -323,6 +324,7 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
         action.auto_host_rewrite.value = True
     if datacenter := inbound.access.gateway_datacenter:
         forwarding.pass_on(host, datacenter)
+    remove_forged_headers(host, inbound.access)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     if inbound.branch:  # Retired chains of release 0.2 use these routes without `identity_filter`.
         for policy in guard.rbac.rules.policies.values():

@@ -31,6 +31,7 @@ from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.edge.clients import client_chains, stall_limit
+from proconsul.mesh.envoy.forged_headers import remove_twins
 from proconsul.mesh.envoy.http import http_filter, routes_resource
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
@@ -237,6 +238,7 @@ def _encoded_host(
 ) -> bytes:
     host = virtual_host(chain, domains)
     change_headers(host, settings)
+    remove_twins(host)
     return encode(host)
 
 

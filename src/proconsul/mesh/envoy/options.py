@@ -31,6 +31,8 @@ from proconsul.mesh.envoy import clusters, relays, tls, tunnels
 from proconsul.mesh.envoy.access_logs import access_log
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.escape_hatches import TRACING_JSON, parse_resource
+from proconsul.mesh.envoy.forged_headers import name_caller
+from proconsul.mesh.envoy.http import RBAC_FILTER
 from proconsul.mesh.envoy.resources import (
     CLUSTER,
     LISTENER,
@@ -146,6 +148,8 @@ def _listener(resource: XdsResource, options: ProxyOptions) -> XdsResource:
 def _set_incoming_http(manager: HttpConnectionManager, http: MeshHttpConfig) -> None:
     if http.sanitize_x_forwarded_client_cert:
         manager.forward_client_cert_details = manager.SANITIZE
+        if manager.HasField("rds") and any(row.name == RBAC_FILTER for row in manager.http_filters):
+            name_caller(manager)
     wanted = http.normalization
     if wanted is None:
         return

@@ -25,10 +25,10 @@ from proconsul.domain.mesh.intentions.types import ALLOW
 from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.access import ServiceAccess
+from proconsul.mesh.envoy.conditions import any_of, request_conditions
 from proconsul.mesh.envoy.jwt import token_condition
-from proconsul.mesh.envoy.paths import path_conditions
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError, within_limit
-from proconsul.mesh.envoy.routes import header_matcher, method_matcher, string_matcher
+from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -199,34 +199,32 @@ def _permissions(grant: Grant) -> Iterator[Permission]:
         yield Permission(any=True)
         return
     permissions = grant or ()
-    not_denied: list[Permission] = []
-    for permission, matches in zip(
-        permissions, within_limit(map(_matches, permissions)), strict=True
-    ):
-        if permission.action == ALLOW:
-            yield Permission(and_rules={"rules": [matches, *not_denied]})
-        else:
-            not_denied.append(Permission(not_rule=matches))
+    actions = (permission.action for permission in permissions)
+    matches = within_limit(map(_matches, permissions))
+    yield from _allowances(list(zip(actions, matches, strict=True)))
+
+
+def _allowances(ordered: list[tuple[str, Permission]]) -> Iterator[Permission]:
+    """Yields alternative conditions under which the first matching action is `ALLOW`.
+
+    An allowance has to repeat the denials before it. Halving the list repeats each only log2(n) times.
+    """
+    if len(ordered) <= 1:
+        yield from (matches for action, matches in ordered if action == ALLOW)
+        return
+    middle = len(ordered) // 2
+    yield from _allowances(ordered[:middle])
+    later = list(_allowances(ordered[middle:]))
+    denials = [matches for action, matches in ordered[:middle] if action != ALLOW]
+    if later and denials:
+        yield Permission(and_rules={"rules": [any_of(later), Permission(not_rule=any_of(denials))]})
+    else:
+        yield from later
 
 
 def _matches(permission: IntentionPermission) -> Permission:
     http = permission.http or IntentionHTTPPermission()
-    conditions = path_conditions(http, allows=permission.action == ALLOW)
-    for header in http.header or ():
-        text = string_matcher(
-            exact=header.exact,
-            prefix=header.prefix,
-            suffix=header.suffix,
-            contains=header.contains,
-            regex=header.regex,
-        )
-        if text is not None:
-            text.ignore_case = header.ignore_case
-        condition = Permission(header=header_matcher(header.name, text))
-        # Envoy's own inversion would let a caller pass a denial by leaving the header out.
-        conditions.append(Permission(not_rule=condition) if header.invert else condition)
+    conditions = list(within_limit(request_conditions(http, allows=permission.action == ALLOW)))
     if permission.action == REQUIRE_JWT and permission.jwt:
         conditions.append(Permission(not_rule=token_condition(permission.jwt)))
-    if http.methods:
-        conditions.append(Permission(header=method_matcher(http.methods)))
     return Permission(and_rules={"rules": conditions or [Permission(any=True)]})

@@ -32,7 +32,7 @@ from proconsul.domain.mesh.intentions.entries import (
     without_datacenters,
 )
 from proconsul.mesh.config_entries.destinations import change_source, delete_row, exclusively
-from proconsul.mesh.config_entries.jwt_providers import providers_for
+from proconsul.mesh.config_entries.jwt_providers import claim_forwarding, providers_for
 from proconsul.mesh.intentions.replication import replicator, write_datacenter
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -285,8 +285,9 @@ class Intentions:
             if request.with_peers:
                 peers_index, peerings, of_peerings = store.peerings.all()
                 index = max(index, peers_index)
-                watch = watch.merged(of_peerings)
-                response = replace(response, has_peers=bool(peerings))
+                _, claims, of_claims = claim_forwarding(store, is_branch=self._context.is_branch)
+                watch = watch.merged(of_peerings, of_claims)
+                response = replace(response, has_peers=bool(peerings), claims=claims or UNSET)
             watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
             return acl.result(index, response, watch)
 

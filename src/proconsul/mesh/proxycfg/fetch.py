@@ -25,11 +25,12 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
+from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
 from proconsul.domain.mesh.config_entries.upstream_config import as_config
 from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.gateways import GatewayService
-from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION
+from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, ClaimForwarding
 from proconsul.domain.mesh.rules import (
     gateway_mode_of,
     is_terminating,
@@ -167,6 +168,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     removed = response.removed_datacenters or ()
     may_have_peers = response.has_peers is not False
     allowed = replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
+    claims = response.claims or ClaimForwarding(tuple(sorted(claim_headers(providers))))
+    allowed = replace(allowed, claims=claims)
     branches = frozenset(response.branches or ())
     return with_datacenters(
         allowed, intentions, query.datacenter, branches, default_allows=default_allows

@@ -190,7 +190,7 @@ def test_a_gateway_and_a_backend_are_found_in_another_datacenter(site: Published
     assert (path.hops[0].datacenter, path.target, path.verdict) == ("dc1", "web in dc2", "works")
 
 
-def test_a_request_is_redirected_and_normalised_before_it_is_matched(site: PublishedSite) -> None:
+def test_a_request_is_redirected_and_then_matched_as_it_was_sent(site: PublishedSite) -> None:
     match = {
         "Path": {"Match": "exact", "Value": "/cart"},
         "Method": "POST",
@@ -198,13 +198,29 @@ def test_a_request_is_redirected_and_normalised_before_it_is_matched(site: Publi
         "Query": [{"Match": "exact", "Name": "v", "Value": "2"}],
     }
     site.write(shop_route(rule("web", prefix="/a"), rule("web", Matches=[match])))
-    (path,) = site.explain("http://Shop.test/a/%2E.//cart?v=2&v=3", "post", "X-Beta: yes").paths
+    (path,) = site.explain("http://Shop.test/cart?v=2&v=3", "post", "X-Beta: yes").paths
     reasons = {hop.hop: hop.reason for hop in path.hops}
     assert "308" in reasons["redirect"]
     assert reasons["route"].startswith("Rule 2 of the http-route shop takes POST /cart")
     assert site.verdict("https://shop.test/cart?v=2") == "fails: edge-no-route"
+    assert site.verdict("https://shop.test/a/%2E./b") == "fails: edge-no-route"
+    assert site.verdict("https://shop.test/a/b%2Fc") == "works"
+    site.write(
+        {"Kind": "gateway-policy", "Name": "edge", "PathWithEscapedSlashesAction": "REJECT_REQUEST"}
+    )
     assert site.verdict("https://shop.test/a%2Fb") == "unknown: edge-match-unknown"
     assert site.verdict("https://shop.test:80/a") == "fails: edge-no-listener"
+
+
+def test_an_intention_that_lists_paths_is_evaluated_for_the_url(site: PublishedSite) -> None:
+    permissions = [
+        {"Action": "allow", "HTTP": {"PathExact": "/cart"}},
+        {"Action": "deny", "HTTP": {"PathPrefix": "/"}},
+    ]
+    sources = [{"Name": "edge", "Permissions": permissions}]
+    site.dc1.configure("service-intentions", "web", Sources=sources)
+    assert site.verdict() == "works"
+    assert site.verdict("https://shop.test/refund") == "fails: denied"
 
 
 def test_a_token_or_a_split_makes_the_verdict_depend_on_the_request(site: PublishedSite) -> None:

@@ -11,8 +11,8 @@ from proconsul.domain.diagnosis.edge_summary import UrlRequest
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.edge.conditions import route_conditions
+from proconsul.domain.mesh.edge.lookalikes import with_lookalikes
 from proconsul.domain.mesh.edge.precedence import EdgeRequest, find_candidate, route_table
-from proconsul.domain.mesh.edge.protection import with_lookalikes
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.edge.inspection.faults import all_faults
 from proconsul.mesh.edge.inspection.state import BoundEdge
@@ -69,7 +69,7 @@ def test_a_route_demands_its_token_even_if_the_provider_is_missing() -> None:
 def test_an_invalid_route_keeps_its_requests_only_if_it_is_protected() -> None:
     others = route("open", rule("/"))
     assert translate(others, route("bad", rule("(", match="regex"))) == translate(others)
-    first, _ = translate(others, route("bad", rule("(", match="regex", JWT=token_of("p"))))
+    first, *_ = translate(others, route("bad", rule("(", match="regex", JWT=token_of("p"))))
     assert (first.match.safe_regex.regex, first.direct_response.status) == (".*", 500)
 
 

@@ -38,7 +38,7 @@ TRUST = tls.ProxyTrust("x.consul", "roots")
 LEAF = tls.Leaf("web", "chain", "key")
 BIND = Bind("public", "127.0.0.1", 1)
 REPEATED_DENIALS = (
-    *[IntentionPermission("deny", IntentionHTTPPermission(path_prefix="/" * 256))] * 50,
+    *[IntentionPermission("deny", IntentionHTTPPermission(path_prefix="/" * 256))] * 150,
     *[IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/"))] * 50,
 )
 

@@ -91,7 +91,7 @@ NO_REQUEST_ALLOWED = Cause(
     "no-request-allowed",
     Component.INTENTIONS,
     Severity.CRITICAL,
-    "The permissions of an intention allow no request.",
+    "The permissions of an intention allow no request, or not the path of the URL.",
     _CHANGE_PERMISSIONS,
     reported_as="denied",
 )

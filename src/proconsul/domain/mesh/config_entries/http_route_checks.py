@@ -107,7 +107,7 @@ def _path_problems(where: str, path: HTTPPathMatch) -> Iterator[str]:
         yield f"{where}, {path.match} type match doesn't start with '/': {quote(path.value)}"
     yield from _pattern_problems(where, path, ("exact", "prefix", "regex"))
     if is_literal and (found := re.search(_NOT_IN_NORMAL_PATH, path.value)):
-        yield f"{where}, no request can match, since normalised paths never contain {quote(found[0])}"
+        yield f"{where}, no request can match such a path unambiguously, so remove {quote(found[0])}"
 
 
 def _pattern_problems(

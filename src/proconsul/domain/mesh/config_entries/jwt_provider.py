@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Self
 from urllib.parse import urlsplit
 
@@ -21,6 +21,7 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
+from proconsul.domain.mesh.spellings import WORD_BREAKS_MAX
 
 JWT_PROVIDER = "jwt-provider"
 CLOCK_SKEW_S = 30
@@ -182,6 +183,8 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield from _location_problems(location)
         if self.forwarding and not HEADER_NAME.fullmatch(self.forwarding.header_name):
             yield "Header name required for forwarding config"
+        if self.forwarding and sum(map(self.forwarding.header_name.count, "-_")) > WORD_BREAKS_MAX:
+            yield f"Forwarding.HeaderName may have at most {WORD_BREAKS_MAX} dashes and underscores"
         size = self.cache_config.size if self.cache_config else 0
         yield from _range_problems(ClockSkewSeconds=self.clock_skew_seconds, Size=size)
 
@@ -195,6 +198,12 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def can_write(self, authorizer: Authorizer) -> bool:
         return authorizer.mesh_write()
+
+
+def claim_headers(providers: Iterable[JWTProviderConfigEntry]) -> set[str]:
+    """Returns the names of the headers for verified claims in lower case, if Envoy can remove them."""
+    names = {entry.forwarding.header_name.lower() for entry in providers if entry.forwarding}
+    return set(filter(HEADER_NAME.fullmatch, names)) - {"host"}
 
 
 def _from_base64(encoded: str) -> str:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from proconsul.domain.golang.regexp import matches_whole
 from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch
+from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, traversals
 
 UNDECIDED_EXPRESSION = (
     "the route rewrites paths, so begin its router's PathRegex with the new prefix"
@@ -102,6 +103,23 @@ def before_rewrite(inner: PathSet, outer: PathSet) -> PathSet | None:
         if not (rest and PathSet("prefix", literal, ignores_case=bool(flag)).contains(stem)):
             return None
     raise ValueError(UNDECIDED_EXPRESSION)
+
+
+def literal_start(expression: str) -> str:
+    """Returns characters with which all matches of an expression begin, except for case. It may be ""."""
+    _, literal, rest = _LITERAL_START.findall(expression)[0]
+    if _has_outer_alternative(_QUOTED.sub("", rest)):
+        return ""
+    # A part of a percent-encoded character cannot be decoded.
+    return re.sub(r"\\(.)", r"\1", literal).partition("%")[0]
+
+
+def traversals_of(paths: PathSet) -> str | None:
+    """Returns the pattern for paths of the set that an application may resolve to one outside of it."""
+    if paths.kind == "regex":
+        return UNRESOLVED_PATH
+    is_everything = paths.value == "/" and not paths.rewrite
+    return None if paths.kind == "exact" or is_everything else traversals(paths.value)
 
 
 def _has_outer_alternative(operators: str) -> bool:

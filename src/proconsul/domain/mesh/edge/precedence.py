@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -26,9 +26,17 @@ from proconsul.domain.mesh.config_entries.http_route import (
 )
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
 from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
-from proconsul.domain.mesh.edge.paths import normalize_path, value_matches
+from proconsul.domain.mesh.edge.paths import normalize_path, path_sets, traversals_of, value_matches
+from proconsul.domain.mesh.spellings import fits
 
 _PATH_RANKS = {"exact": 0, "regex": 1, "prefix": 2}
+
+
+class SharedLimit(NamedTuple):
+    """Requests that count towards the rate limit of another route. `match` compares only headers."""
+
+    route: str
+    match: HTTPMatch
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +51,8 @@ class Candidate:
     match: HTTPMatch
     """It always has a path, and a prefix has no trailing slash. No name occurs twice in a list."""
     is_lookalike: bool = False
-    """True if it only refuses aliases of the rule's path or method. See `protection`."""
+    """True if it only refuses other spellings of the rule's requests."""
+    shared_limits: tuple[SharedLimit, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +62,7 @@ class EdgeRequest:
     host: str
     """Without a port."""
     path: str = "/"
-    """Normalised, and without the query."""
+    """As it was sent, and without the query."""
     method: str = "GET"
     headers: Mapping[str, str] = field(default_factory=dict)
     """By their names in lower case."""
@@ -89,7 +98,7 @@ def find_candidate(table: RouteTable, request: EdgeRequest) -> Candidate | None:
     """
     host = request.host.lower().removesuffix(".")
     candidates = table.get(most_specific(table, host), [])
-    return next((each for each in candidates if _accepts(each.match, request)), None)
+    return next((each for each in candidates if _takes(each, request)), None)
 
 
 def candidates_of(listener: APIGatewayListener, route: CheckedRoute) -> Iterator[Candidate]:
@@ -168,6 +177,20 @@ def _can_compile(condition: HTTPPathMatch | HTTPValueMatch) -> bool:
         except RegexpError:
             return False
     return condition.value.isprintable()
+
+
+def _takes(candidate: Candidate, request: EdgeRequest) -> bool:
+    match = candidate.match
+    if candidate.is_lookalike:
+        headers = match.headers or []
+        paths = [row for row in headers if (row.name, row.match) == (":path", "regex")]
+        match = replace(match, headers=[row for row in headers if row not in paths])
+        return _accepts(match, request) and all(fits(row.value, request.path) for row in paths)
+    if not _accepts(match, request):
+        return False
+    rewrite = candidate.rule.filters.url_rewrite
+    patterns = map(traversals_of, path_sets(match.path, rewrite.path if rewrite else ""))
+    return not any(pattern and fits(pattern, request.path) for pattern in patterns)
 
 
 def _accepts(match: HTTPMatch, request: EdgeRequest) -> bool:

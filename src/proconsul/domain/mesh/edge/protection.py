@@ -1,19 +1,14 @@
 """Closes the ways around a rule that demands a JWT (ADR 71).
 
-A client could spell the path so that a wider rule takes the request. The owner of another backend could
-lead that service's requests to the protected one, whose intentions allow the gateway.
+The owner of another backend could lead that service's requests to the protected one, whose intentions
+allow the gateway. `lookalikes` covers the other spellings of a path.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from typing import NamedTuple, TypeAlias
 
-from msgspec import structs
-
-from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import (
     ChainEntries,
@@ -22,7 +17,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.edge.binding import ListenerBinding, RouteEntry
-from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of
+from proconsul.domain.mesh.edge.precedence import Candidate, candidates_of
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.util.gocase import go_lower
 
@@ -39,8 +34,6 @@ class TokenDemand(NamedTuple):
 ProtectedServices: TypeAlias = Mapping[str, set[TokenDemand]]
 """By a backend's name in lower case."""
 UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT, so use a terminating gateway"
-_PATH_CHARS_MAX = 2048
-"""Envoy might reject the expression for a longer path, and with it all routes."""
 
 
 def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedServices:
@@ -55,11 +48,11 @@ def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedService
 
 
 def _demands(candidate: Candidate) -> Iterator[tuple[str, TokenDemand]]:
-    if token := _token_of(candidate):
+    if token := token_of(candidate):
         called = frozenset(
             go_lower(row.name) for row in candidate.rule.services or () if row.weight
         )
-        for service in _services_of(candidate):
+        for service in services_of(candidate):
             yield service, TokenDemand(token, frozenset() if service in called else called)
 
 
@@ -84,8 +77,8 @@ def forbidden_nodes(
     A rule may reach a protected service if it names that service, or demands the same token.
     So may the backend behind which the service stands, since that gets the protected requests anyway.
     """
-    named = _services_of(candidate)
-    token = _token_of(candidate)
+    named = services_of(candidate)
+    token = token_of(candidate)
     backend = go_lower(chain.service_name)
     forbidden = {}
     for key, node in (chain.nodes or {}).items():
@@ -139,78 +132,12 @@ def describe_block(
     return None
 
 
-def with_lookalikes(table: RouteTable) -> RouteTable:
-    """Returns the table with candidates that refuse `/ADMIN` and `/admin;x` if `/admin` needs a token.
-
-    Many applications take these for the same path, ignore a trailing slash, and handle HEAD as GET.
-    Such a candidate precedes the first wider rule that leads to the same service without that token.
-    """
-    return {domain: list(_insert_lookalikes(rows)) for domain, rows in table.items()}
-
-
-def _insert_lookalikes(candidates: Iterable[Candidate]) -> Iterator[Candidate]:
-    waiting: dict[str, dict[str, list[Candidate]]] = {}  # by service and token
-    for candidate in candidates:
-        token = _token_of(candidate)
-        for service in sorted(_services_of(candidate)):
-            by_token = waiting.setdefault(service, {})
-            for needed, rows in by_token.items():
-                if needed != token:
-                    for row in rows:
-                        if _is_wider(candidate.match, row.match.path):
-                            yield from _lookalikes(row)
-                    rows[:] = (
-                        row for row in rows if not _is_wider(candidate.match, row.match.path)
-                    )
-            if token:
-                by_token.setdefault(token, []).append(candidate)
-        yield candidate
-
-
-def _is_wider(match: HTTPMatch, protected: HTTPPathMatch) -> bool:
-    """Returns True if the match may take an alias of a protected request without naming that alias."""
-    path = match.path
-    if path == protected:
-        return not match.method
-    if path.match != "prefix":
-        return path.match == "regex"
-    return (
-        protected.match == "regex"
-        or protected.value == path.value
-        or protected.value.lower().startswith(f"{path.value.lower()}/")
-    )
-
-
-def _lookalikes(protected: Candidate) -> Iterator[Candidate]:
-    own = protected.match
-    path = _with_all_spellings(own.path)
-    for method in ("GET", "HEAD") if own.method == "GET" else (own.method,):
-        match = structs.replace(own, path=path, method=method)
-        if match != own:
-            yield replace(protected, match=match, is_lookalike=True)
-
-
-def _with_all_spellings(path: HTTPPathMatch) -> HTTPPathMatch:
-    """An expression stays as it is, because its anchors and classes may exclude any addition."""
-    if path.match == "regex" or len(path.value) > _PATH_CHARS_MAX:
-        return path
-    segments = ("".join(map(_spellings, part)) for part in path.value.rstrip("/").split("/")[1:])
-    expression = "(?i)" + "".join(f"/{segment}(;[^/]*)?" for segment in segments)
-    expression += "(/.*)?" if path.match == "prefix" else "(/(;[^/]*)?)?"
-    return HTTPPathMatch("regex", expression)
-
-
-def _spellings(character: str) -> str:
-    """Envoy decodes only the characters that never need an escape."""
-    if character.isalnum() or character in "-_":
-        return character
-    return f"({re.escape(character)}|%{ord(character):02x})"
-
-
-def _token_of(candidate: Candidate) -> str:
+def token_of(candidate: Candidate) -> str:
+    """Describes the JWT that a rule demands, equally for equal requirements. It is "" for none."""
     required = required_token(candidate.listener, candidate.rule)
     return repr(required) if required else ""
 
 
-def _services_of(candidate: Candidate) -> set[str]:
+def services_of(candidate: Candidate) -> set[str]:
+    """Returns the backends of a rule in lower case, with any weight."""
     return {go_lower(service.name) for service in candidate.rule.services or ()}

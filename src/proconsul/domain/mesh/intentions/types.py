@@ -205,6 +205,13 @@ class IndexedIntentions(QueryMeta, frozen=True, gc=False):
     """With `with_datacenters`: the datacenters that are branches. Consul does not have this field."""
 
 
+class ClaimForwarding(GoStruct, frozen=True, gc=False):
+    """The headers in which proxies pass on the claims of a JWT, and the API gateways that may send them."""
+
+    headers: tuple[str, ...] = ()
+    gateways: tuple[str, ...] = ()
+
+
 class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     """One list for each requested name, sorted by precedence."""
 
@@ -218,6 +225,8 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
     """The providers that the matches name, so that a proxy gets both at once. Those that the caller may not
     read have only their name. Consul does not have this field."""
+    claims: ClaimForwarding | UnsetType = UNSET
+    """With `with_peers`, if any provider forwards claims. Consul does not have this field."""
 
 
 class IntentionMutation(GoStruct, frozen=True, gc=False):

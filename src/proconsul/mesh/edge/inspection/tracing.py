@@ -22,12 +22,14 @@ from proconsul.domain.diagnosis.findings import Cause
 from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.http_route import HTTPService
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.kinds import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding, gateways_of
 from proconsul.domain.mesh.edge.hostnames import listener_pattern, most_specific, patterns_for
+from proconsul.domain.mesh.edge.lookalikes import with_lookalikes
 from proconsul.domain.mesh.edge.ports import (
     UNREDIRECTED_PATH,
     listeners_by_port,
@@ -45,9 +47,9 @@ from proconsul.domain.mesh.edge.protection import (
     chain_of,
     describe_block,
     protected_services,
-    with_lookalikes,
 )
 from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.domain.mesh.spellings import UNUSUAL_PATH, fits
 from proconsul.mesh.edge.inspection.certificates import certificate_step
 from proconsul.mesh.edge.inspection.faults import (
     entry_fault,
@@ -58,7 +60,7 @@ from proconsul.mesh.edge.inspection.faults import (
 from proconsul.mesh.edge.inspection.state import BoundEdge, declared_hosts
 from proconsul.util.listing import some_names
 
-_ESCAPED_SLASH = re.compile(r"(?i)%2f|%5c|\\|/(\.|%2e){0,2};")
+_ESCAPED_SLASH = re.compile(r"(?i)%2f|%5c")
 
 
 def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTrace:
@@ -69,7 +71,7 @@ def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTr
         gateway=gateway,
         steps=(*tracer.steps, *(_policy_steps(state, candidate) if candidate else ())),
         requests=tuple(tracer.requests),
-        backends=tuple(_shares(state, gateway, candidate)) if candidate else (),
+        backends=tuple(_shares(state, gateway, candidate, request.path)) if candidate else (),
         knows_host=any(
             gateway in gateways_of(route.entry) for route in _routes_for(state, request.host)
         ),
@@ -84,6 +86,7 @@ class _Tracer:
         self._gateway = gateway
         binding = state.bindings.get(gateway)
         self._ports = listeners_by_port(binding) if binding else {}
+        self._policy = state.get(GatewayPolicyConfigEntry, gateway) or GatewayPolicyConfigEntry()
         self.steps: list[EdgeStep] = []
         self.requests: list[UrlRequest] = []
 
@@ -114,9 +117,7 @@ class _Tracer:
 
     def _redirect(self, request: UrlRequest) -> int:
         """Returns the port of the listener that gets the client's next request, or 0."""
-        policy = (
-            self._state.get(GatewayPolicyConfigEntry, self._gateway) or GatewayPolicyConfigEntry()
-        )
+        policy = self._policy
         # `RedirectPort` belongs to a load balancer in front of that listener.
         table = redirect_table(self._ports, request.port, replace(policy, redirect_port=0))
         port = redirect_of(table, request.host)
@@ -127,15 +128,17 @@ class _Tracer:
         return port
 
     def _match(self, listeners: Sequence[ListenerBinding], request: UrlRequest) -> Candidate | None:
-        if _ESCAPED_SLASH.search(request.path) or any(
-            "_" in name for name in request.headers or ()
-        ):
-            reason = "may refuse or change an escaped slash, a backslash, `..;`, or `_` in a header"
+        if _may_be_changed(request, self._policy):
+            reason = "has a policy that may refuse or change this path, or `_` in a header"
             self._fail("route", causes.NOT_EVALUATED, reason)
             return None
         routed = _as_routed(request)
+        policies = (
+            self._state.get(RoutePolicyConfigEntry, row.entry.name) for row in self._state.routes
+        )
+        limited = {policy.name for policy in policies if policy and policy.rate_limit}
         try:
-            candidate = find_candidate(with_lookalikes(route_table(listeners)), routed)
+            candidate = find_candidate(with_lookalikes(route_table(listeners), limited), routed)
         except RegexpError:
             self._fail("route", causes.NOT_EVALUATED, "has a very large regular expression")
             return None
@@ -189,21 +192,20 @@ def _routes_for(state: BoundEdge, host: str) -> list[CheckedRoute]:
     return [route for route in state.routes if patterns.intersection(declared_hosts(route))]
 
 
+def _may_be_changed(request: UrlRequest, policy: GatewayPolicyConfigEntry) -> bool:
+    slashes = policy.path_with_escaped_slashes_action
+    if slashes.startswith("UNESCAPE") and fits(UNUSUAL_PATH, request.path):
+        return True
+    if slashes == "REJECT_REQUEST" and _ESCAPED_SLASH.search(request.path):
+        return True
+    keeps_underscores = policy.headers_with_underscores_action in ("", "ALLOW")
+    return not keeps_underscores and any("_" in name for name in request.headers or ())
+
+
 def _as_routed(request: UrlRequest) -> EdgeRequest:
-    """Like Envoy, removes dot segments (RFC 3986, section 5.2.4), and then merges slashes."""
-    segments: list[str] = []
-    ends_in_dots = False
-    for segment in request.path.split("/")[1:]:
-        dots = segment.lower().replace("%2e", ".")
-        ends_in_dots = dots in (".", "..")
-        if not ends_in_dots:
-            segments.append(segment)
-        elif dots == "..":
-            del segments[-1:]
-    path = re.sub(r"/+", "/", "/" + "/".join(segments) + ("/" if ends_in_dots else ""))
     parameters = (pair.partition("=") for pair in reversed(request.query.split("&")))
     query = {name: value for name, _, value in parameters if name}
-    return EdgeRequest(request.host, path, request.method, request.headers or {}, query)
+    return EdgeRequest(request.host, request.path, request.method, request.headers or {}, query)
 
 
 def _describe(candidate: Candidate, request: EdgeRequest) -> str:
@@ -237,7 +239,9 @@ def _policy_steps(state: BoundEdge, candidate: Candidate) -> Iterator[EdgeStep]:
         yield EdgeStep("jwt", fault=fault)
 
 
-def _shares(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[BackendShare]:
+def _shares(
+    state: BoundEdge, gateway: str, candidate: Candidate, path: str
+) -> Iterator[BackendShare]:
     services = [service for service in candidate.rule.services or () if service.weight]
     total = sum(service.weight for service in services)
     for service in services:
@@ -248,7 +252,17 @@ def _shares(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[Ba
             step = EdgeStep("backend", fault=protocol_fault(candidate.route.entry, [service.name]))
         elif fault := _routing_fault(state, gateway, candidate, service.name):
             step = EdgeStep("backend", fault=fault)
-        yield BackendShare(service.name, step)
+        yield BackendShare(
+            service.name, step, "" if _may_rewrite(state, candidate, service) else path
+        )
+
+
+def _may_rewrite(state: BoundEdge, candidate: Candidate, backend: HTTPService) -> bool:
+    router = ChainEntries.of(state.find).router(backend.name)
+    routes = (router and router.routes) or ()
+    return bool(backend.filters.url_rewrite or candidate.rule.filters.url_rewrite) or any(
+        route.destination and route.destination.prefix_rewrite for route in routes
+    )
 
 
 def _routing_fault(

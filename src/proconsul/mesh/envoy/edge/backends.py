@@ -23,6 +23,7 @@ from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, 
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate
 from proconsul.mesh.envoy.edge import matches
+from proconsul.mesh.envoy.forged_headers import remove_twins
 from proconsul.mesh.envoy.routes import chain_routes, change_headers
 
 ALL_REQUESTS = range(1_000_000)
@@ -61,6 +62,7 @@ def backend_routes(
         for paths in path_sets(candidate.match.path, rewrite.path if rewrite else ""):
             route = deepcopy(inner)
             if matches.restrict_paths(route, paths):
+                matches.exclude_traversals(route)
                 yield from _split(route, share, changes)
 
 
@@ -79,6 +81,7 @@ def _split(route: Route, share: range, changes: list[Route]) -> Iterator[Route]:
             limit_to_share(single, part)
             _merge_changes(single, "request", [*changes, split, route])
             _merge_changes(single, "response", [split, route, *changes])
+            remove_twins(single)
             yield single
 
 

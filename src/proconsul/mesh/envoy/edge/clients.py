@@ -6,6 +6,7 @@ forwarding headers of all connections of a filter chain or of none, so trusted p
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 
@@ -13,8 +14,8 @@ from envoy.config.core.v3.address_pb2 import CidrRange
 from envoy.config.core.v3.base_pb2 import HeaderValue
 from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.rbac.v3.rbac_pb2 import Permission
 from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as mutation_pb2
-from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
     HttpFilter,
@@ -28,10 +29,12 @@ from proconsul.domain.mesh.config_entries.gateway_policy import (
     STREAM_IDLE_S,
     GatewayPolicyConfigEntry,
 )
+from proconsul.domain.mesh.spellings import ANY_TEXT, header_twins
 from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, IPPROTO_TCP, TCP_USER_TIMEOUT, duration
+from proconsul.mesh.envoy.conditions import has_malformed_host, header_fits, refusing_filter
+from proconsul.mesh.envoy.forwarding import CLIENT_CERT
 from proconsul.mesh.envoy.http import limit_connection_age
 from proconsul.mesh.envoy.resources import edit_configs, pack
-from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 
 CONNECTION_S_MAX = 300.0
 """After this time, a client has to send new requests on a new connection, which has the current policy."""
@@ -40,7 +43,8 @@ FLUSH_S = 3600.0
 """The time for the buffered end of an HTTP/2 response. Progress does not restart this timer."""
 STREAMS_MAX = 100
 CONNECTION_WINDOW_BYTES = 1 << 20
-_HIDDEN_DOTS = r"(?i).*/((\.|%2e){1,2};|;[^/]*/).*"
+_AMBIGUITY_FILTER = "proconsul.ambiguous_requests"
+_PREFIXED_TWINS = "x(_(envoy|forwarded)[-_]|-(envoy|forwarded)(-.*)?_).*"
 _PREFIXES_SINCE = (1, 37)
 """Older Envoys get only the following lists, because they may reject a removal by prefix."""
 _FORWARDING_HEADERS = (
@@ -48,6 +52,13 @@ _FORWARDING_HEADERS = (
     "x-forwarded-proto", "x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-server",
     "x-forwarded-ssl", "x-forwarded-uri", "x-original-url", "x-real-ip", "x-rewrite-url",
 )  # fmt: skip
+_CLIENT_HEADERS = (
+    CLIENT_CERT,
+    "x-envoy-external-address",
+    "x-envoy-internal",
+    "x-envoy-original-path",
+)
+"""Envoy describes a client's request to the application in these."""
 _ENVOY_HEADERS = (
     "x-envoy-attempt-count", "x-envoy-decorator-operation", "x-envoy-downstream-service-cluster",
     "x-envoy-downstream-service-node", "x-envoy-external-address", "x-envoy-original-dst-host",
@@ -72,16 +83,17 @@ def set_edge_defaults(manager: HttpConnectionManager) -> None:
 def _ambiguity_filter() -> HttpFilter:
     """Refuses requests that a backend would take for those of another rule.
 
-    Servlet containers read `/open/..;/admin` as `/admin`. An upgrade loses its method in HTTP/2.
+    Every rule depends on the host. An upgrade loses its method in HTTP/2.
     """
-    settings = RBAC(rules={"action": "DENY"})
-    policy = settings.rules.policies["ambiguous"]
-    policy.principals.add(any=True)
-    policy.permissions.add(url_path={"path": string_matcher(regex=_HIDDEN_DOTS)})
-    upgrade = policy.permissions.add().and_rules.rules
-    upgrade.add(header=header_matcher("upgrade", string_matcher(regex="(?i).*websocket.*")))
-    upgrade.add(header=header_matcher(":method", string_matcher(exact="GET"), invert=True))
-    return HttpFilter(name="proconsul.ambiguous_requests", typed_config=pack(settings))
+    upgrade = [
+        header_fits("upgrade", "(?i).*websocket.*"),
+        Permission(not_rule=header_fits(":method", "GET")),
+    ]
+    is_unreadable = Permission(not_rule=header_fits(":path", ANY_TEXT))
+    return refusing_filter(
+        _AMBIGUITY_FILTER,
+        [has_malformed_host(), is_unreadable, Permission(and_rules={"rules": upgrade})],
+    )
 
 
 def stall_limit(policy: GatewayPolicyConfigEntry) -> SocketOption:
@@ -118,6 +130,10 @@ def _chain_for(
     chain.CopyFrom(template)
     for manager in edit_configs(chain.filters, HttpConnectionManager):
         _set_limits(manager, policy)
+        if all(row.name != _AMBIGUITY_FILTER for row in manager.http_filters):  # an ingress gateway
+            manager.http_filters.insert(
+                0, refusing_filter(_AMBIGUITY_FILTER, [has_malformed_host()])
+            )
         # An older Envoy would obey the `x-envoy-*` headers of all private addresses.
         internal = manager.internal_address_config.cidr_ranges
         internal.add(address_prefix="0.0.0.0", prefix_len={"value": 32})
@@ -165,10 +181,19 @@ def _remove_headers(
     prefixes: Sequence[str],
     envoy_version: tuple[int, ...],
 ) -> None:
-    """Removes headers before Envoy evaluates or sets any."""
+    """Removes headers before Envoy evaluates or sets any.
+
+    Their twins with underscores go for all clients, because a trusted proxy passes those on unchecked.
+    """
     removal = early_mutation_pb2.HeaderMutation(mutations=[{"remove": name} for name in names])
-    for prefix in prefixes if envoy_version >= _PREFIXES_SINCE else ():
-        removal.mutations.add().remove_on_match.key_matcher.prefix = prefix
+    twins = header_twins(*_FORWARDING_HEADERS, *_CLIENT_HEADERS)
+    if envoy_version >= _PREFIXES_SINCE:
+        for prefix in prefixes:
+            removal.mutations.add().remove_on_match.key_matcher.prefix = prefix
+        removal.mutations.add().remove_on_match.key_matcher.safe_regex.regex = _PREFIXED_TWINS
+        twins = [twin for twin in twins if not re.fullmatch(_PREFIXED_TWINS, twin)]
+    for twin in twins:
+        removal.mutations.add(remove=twin)
     manager.early_header_mutation_extensions.add(name="forged", typed_config=pack(removal))
 
 

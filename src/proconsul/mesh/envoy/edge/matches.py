@@ -14,7 +14,7 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.golang.regexp import check_for_envoy
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPValueMatch
-from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, value_matches
+from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, traversals_of, value_matches
 from proconsul.domain.mesh.edge.routers import TWO_EXPRESSIONS, VARIABLE_HEADER, has_variable
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
 
@@ -100,6 +100,15 @@ def restrict_paths(route: Route, outer: PathSet) -> bool:
     _require_both(route, original, outer)
     _replace_start(route, original if inner.rewrite else outer)
     return True
+
+
+def exclude_traversals(route: Route) -> None:
+    """Leaves requests such as `/public/../admin` to later routes. Call it after `restrict_paths`."""
+    paths = _paths_of(route)
+    rewrite = paths.rewrite or route.route.regex_rewrite.substitution
+    if pattern := traversals_of(PathSet(paths.kind, paths.value, rewrite)):
+        condition = header_matcher(":path", string_matcher(regex=pattern), invert=True)
+        route.match.headers.append(condition)
 
 
 def _paths_of(route: Route) -> PathSet:

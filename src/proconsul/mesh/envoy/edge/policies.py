@@ -17,7 +17,7 @@ from urllib.parse import quote
 from envoy.config.core.v3.base_pb2 import RuntimeFractionalPercent
 from envoy.config.core.v3.config_source_pb2 import ExtensionConfigSource
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
-from envoy.config.route.v3.route_components_pb2 import RateLimit, Route
+from envoy.config.route.v3.route_components_pb2 import RateLimit, Route, RouteAction, RouteMatch
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.common.ratelimit.v3.ratelimit_pb2 import RateLimitDescriptor
 from envoy.extensions.filters.http.cors.v3.cors_pb2 import Cors, CorsPolicy
@@ -31,12 +31,12 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from envoy.type.v3.token_bucket_pb2 import TokenBucket
 from google.protobuf.message import Message
 
-from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTRequirement,
     provider_names,
 )
+from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, JWTProviderConfigEntry
 from proconsul.domain.mesh.config_entries.route_policy import (
     RouteCORS,
@@ -46,13 +46,14 @@ from proconsul.domain.mesh.config_entries.route_policy import (
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import ListenerBinding
 from proconsul.domain.mesh.edge.paths import path_sets
-from proconsul.domain.mesh.edge.precedence import candidates_of
+from proconsul.domain.mesh.edge.precedence import SharedLimit, candidates_of
 from proconsul.domain.mesh.edge.protection import ProtectedServices
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.envoy import jwt
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
-from proconsul.mesh.envoy.edge.matches import route_match
+from proconsul.mesh.envoy.edge.matches import add_conditions, route_match
+from proconsul.mesh.envoy.forged_headers import remove_claims
 from proconsul.mesh.envoy.http import RBAC_FILTER
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack
 
@@ -106,7 +107,7 @@ def add_policies(
 ) -> None:
     """Adds the settings of `policy_filters` for a whole gateway, and the clusters of remote keys."""
     # Unattached policies are included, so that a limit is in place before its route arrives.
-    assembly.add("the rate limits", _rate_limits, _limits_of(inputs))
+    assembly.add("the rate limits", _rate_limits, limits_of(inputs))
     choices = inputs.recent_choices | {
         frozenset(provider_names(required))
         for binding in listeners
@@ -125,7 +126,7 @@ def add_policies(
 
 def limit_port(routes: RouteConfiguration, inputs: RouteInputs) -> None:
     """Adds buckets that all connections of a port share. Any change of the routes refills them."""
-    if limits := _limits_of(inputs):
+    if limits := limits_of(inputs):
         settings = _buckets(limits)
         # Envoy demands a bucket for all other requests here.
         settings.token_bucket.max_tokens = settings.token_bucket.tokens_per_fill.value = 1 << 30
@@ -133,7 +134,8 @@ def limit_port(routes: RouteConfiguration, inputs: RouteInputs) -> None:
         routes.typed_per_filter_config[PORT_LIMIT_FILTER].CopyFrom(pack(settings))
 
 
-def _limits_of(inputs: RouteInputs) -> dict[str, RouteRateLimit]:
+def limits_of(inputs: RouteInputs) -> dict[str, RouteRateLimit]:
+    """Returns the rate limits by the names of their routes."""
     return {name: each.rate_limit for name, each in inputs.policies.items() if each.rate_limit}
 
 
@@ -207,15 +209,6 @@ def _escape(name: str) -> str:
     return quote(name, safe="", errors="replace").replace("%", "=")
 
 
-def payload_headers(providers: Mapping[str, JWTProviderConfigEntry]) -> dict[str, str]:
-    """Returns the header for verified claims in lower case, by provider."""
-    return {
-        name: entry.forwarding.header_name.lower()
-        for name, entry in providers.items()
-        if entry.forwarding and not any(entry.problems())
-    }
-
-
 def token_settings(
     required: IntentionJWTRequirement | None,
     providers: Mapping[str, JWTProviderConfigEntry],
@@ -223,9 +216,9 @@ def token_settings(
     """Returns the part of a route that demands a token, and removes other providers' payload headers."""
     route = Route()
     names = provider_names(required)
-    headers = payload_headers(providers)
-    unverified = set(headers.values()) - {headers.get(name) for name in names} - {"host"}
-    route.request_headers_to_remove.extend(sorted(filter(HEADER_NAME.fullmatch, unverified)))
+    named = (providers[name] for name in names & providers.keys())
+    verified = claim_headers(entry for entry in named if not any(entry.problems()))
+    remove_claims(route, claim_headers(providers.values()) - verified)
     if required:
         selection = jwt_pb2.PerRouteConfig(requirement_name=_requirement_name(names))
         route.typed_per_filter_config[jwt.JWT_FILTER].CopyFrom(pack(selection))
@@ -254,10 +247,28 @@ def apply_policy(route: Route, policy: RoutePolicyConfigEntry) -> None:
         route.response_headers_to_add.add(header={"key": "vary", "value": "Origin"})
     if policy.rate_limit and route.HasField("route"):
         own = RateLimit.Action(generic_key={"descriptor_value": _escape(policy.name)})
-        # An IPv6 client can choose among all addresses of its network.
-        client = RateLimit.Action(masked_remote_address={"v6_prefix_mask_len": {"value": 64}})
-        route.route.rate_limits.add(actions=[own, client])
-        route.route.rate_limits.add(actions=[own])
+        route.route.rate_limits.extend(_counted_as(own))
+
+
+def shared_limits(limits: Iterable[SharedLimit]) -> RouteAction:
+    """Returns the part of a route that counts some of its requests in the buckets of other routes."""
+    action = RouteAction()
+    for limit in limits:
+        match = RouteMatch()
+        add_conditions(match, limit.match)
+        bucket = RateLimit.Action.HeaderValueMatch(
+            descriptor_key="generic_key",
+            descriptor_value=_escape(limit.route),
+            headers=match.headers,
+        )
+        action.rate_limits.extend(_counted_as(RateLimit.Action(header_value_match=bucket)))
+    return action
+
+
+def _counted_as(route: RateLimit.Action) -> list[RateLimit]:
+    # An IPv6 client can choose among all addresses of its network.
+    client = RateLimit.Action(masked_remote_address={"v6_prefix_mask_len": {"value": 64}})
+    return [RateLimit(actions=[route, client]), RateLimit(actions=[route])]
 
 
 def preflight_routes(match: HTTPMatch, cors: RouteCORS) -> Iterator[Route]:

@@ -23,19 +23,23 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayTLSConfiguration,
 )
 from proconsul.domain.mesh.config_entries.http_route import HTTPService
+from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
 from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
+from proconsul.domain.mesh.edge.lookalikes import with_lookalikes
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of, route_table
-from proconsul.domain.mesh.edge.protection import forbidden_nodes, reached_services, with_lookalikes
+from proconsul.domain.mesh.edge.protection import forbidden_nodes, reached_services
 from proconsul.domain.mesh.edge.tokens import required_token
+from proconsul.domain.mesh.spellings import header_twins
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes, divide, limit_to_share
 from proconsul.mesh.envoy.edge.matches import route_match
 from proconsul.mesh.envoy.edge.policies import (
     RouteInputs,
     apply_policy,
-    payload_headers,
+    limits_of,
     preflight_routes,
+    shared_limits,
     token_settings,
 )
 from proconsul.mesh.envoy.names import entry_cluster
@@ -64,6 +68,7 @@ class _Share(NamedTuple):
     requests: range
     routes: bytes
     """An encoded virtual host that has only routes."""
+    route_count: int
 
 
 @dataclass(slots=True)
@@ -86,7 +91,7 @@ def virtual_hosts(
     assembly: Assembly, name: str, listeners: Sequence[ListenerBinding], inputs: RouteInputs
 ) -> list[VirtualHost]:
     """Returns the hosts of the route configuration `name`. Each has one domain, without a port."""
-    table = with_lookalikes(route_table(listeners))
+    table = with_lookalikes(route_table(listeners), limits_of(inputs))
     translations = {
         (binding.listener.name, attachment.route.entry.name): translation
         for binding in listeners
@@ -94,11 +99,13 @@ def virtual_hosts(
         if (translation := _add_route(assembly, name, binding.listener, attachment.route, inputs))
     }
     dropped = _drop_largest(assembly, table, translations)
+    forged = header_twins(*claim_headers(inputs.providers.values()))
     hosts = []
     for domain, candidates in table.items():
         if not (domain and domain.isprintable()):
             continue  # no request has such a host, and Envoy would reject it
         host = new_host(domain, domain)
+        host.request_headers_to_remove.extend(forged)
         for candidate in candidates:
             _add_candidate(host, candidate, translations.get(_key(candidate)), dropped)
         hosts.append(host)
@@ -113,11 +120,17 @@ def _add_candidate(
     elif translation is None:
         host.routes.extend(_failure_routes(candidate, ALL_REQUESTS))
     else:
+        first = len(host.routes)
         for share in translation.of(candidate):
             if _Use(*_key(candidate), share.backend) not in dropped:
                 host.MergeFromString(share.routes)
             elif share.requests:
                 host.routes.extend(_failure_routes(candidate, share.requests))
+        if candidate.shared_limits:
+            limits = shared_limits(candidate.shared_limits)
+            for route in host.routes[first:]:
+                if route.HasField("route"):
+                    route.route.MergeFrom(limits)
 
 
 def _key(candidate: Candidate) -> tuple[str, str]:
@@ -159,8 +172,10 @@ def _drop_largest(
     sizes = Counter[_Use]()
     for candidate in chain.from_iterable(table.values()):
         if not candidate.is_lookalike and (translation := translations.get(_key(candidate))):
+            limits_bytes = shared_limits(candidate.shared_limits).ByteSize()
             for share in translation.of(candidate):
-                sizes[_Use(*_key(candidate), share.backend)] += len(share.routes)
+                size = len(share.routes) + share.route_count * limits_bytes
+                sizes[_Use(*_key(candidate), share.backend)] += size
     totals = Counter[str]()
     ranks = Counter[_Use]()
     for use, size in reversed(sizes.most_common()):
@@ -196,7 +211,7 @@ def _translate(
                     apply_policy(message, policy)
                 host.routes.append(message)
                 translation.sizes[backend] += message.ByteSize()
-            shares.append(_Share(backend, requests, encode(host)))
+            shares.append(_Share(backend, requests, encode(host), len(host.routes)))
     return translation
 
 
@@ -251,7 +266,8 @@ def _protected_routes(
         entry_cluster(compiled, node): reason
         for node, reason in forbidden_nodes(candidate, compiled, inputs.protected).items()
     }
-    reserved = set(payload_headers(inputs.providers).values())
+    reserved = claim_headers(inputs.providers.values())
+    reserved.update(header_twins(*reserved))
     for route in backend_routes(candidate, backend, compiled, share):
         reason = forbidden.get(route.route.cluster)
         if any(row.header.key.lower() in reserved for row in route.request_headers_to_add):

@@ -118,7 +118,7 @@ def _extend(chain: FilterChain, extension: PlannedExtension, bytes_max: int) -> 
     settings = added.log or (added.http if _protocol(chain) == HTTP else added.tcp)
     if settings is None:
         raise ValueError("an HttpService cannot check TCP: use a GrpcService, or the protocol http")
-    if settings.ByteSize() > bytes_max:
+    if sum(part.ByteSize() for part in (settings, *added.before_http)) > bytes_max:
         raise ResourceTooLargeError
     if added.log:
         _add_log(
@@ -158,6 +158,8 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         index = max(added.place.index_in(names), int(keeps_first))
         name = f"envoy.filters.http.{added.name}"
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
+        for earlier in reversed(added.before_http):
+            filters.insert(index, earlier)
         # The filter may wait for the body, which the client would send only when the application asks.
         manager.proxy_100_continue = False
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from envoy.config.core.v3.base_pb2 import HeaderValue, RetryPolicy
 from envoy.config.core.v3.grpc_service_pb2 import GrpcService
+from envoy.config.rbac.v3.rbac_pb2 import Permission
 from envoy.extensions.access_loggers.open_telemetry.v3.logs_service_pb2 import (
     OpenTelemetryAccessLogConfig,
 )
@@ -15,6 +16,9 @@ from envoy.extensions.filters.http.ext_authz.v3 import ext_authz_pb2 as http_aut
 from envoy.extensions.filters.http.lua.v3.lua_pb2 import Lua
 from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
 from envoy.extensions.filters.network.ext_authz.v3 import ext_authz_pb2 as tcp_authz_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpFilter,
+)
 from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as tcp_wasm_pb2
 from envoy.extensions.wasm.v3.wasm_pb2 import EnvironmentVariables, PluginConfig, VmConfig
 from envoy.type.matcher.v3.string_pb2 import ListStringMatcher
@@ -33,8 +37,13 @@ from proconsul.domain.mesh.config_entries.extensions.arguments import (
 )
 from proconsul.domain.mesh.config_entries.extensions.otel import OtelArguments, OtelConfig
 from proconsul.domain.mesh.config_entries.extensions.scope import HTTP
+from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
+from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, header_twins
 from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.conditions import path_may_fit, refusing_filter
+from proconsul.mesh.envoy.forged_headers import claims_filter
 from proconsul.mesh.envoy.resources import pack
+from proconsul.mesh.envoy.routes import header_matcher
 
 CALLER_METADATA = "consul"
 """The namespace of the dynamic metadata that name the caller."""
@@ -62,6 +71,7 @@ class ChainAddition(NamedTuple):
     tcp: Message | None = None
     log: Message | None = None
     place: ext_authz.InsertOptions = ext_authz.InsertOptions()
+    before_http: tuple[HttpFilter, ...] = ()
 
 
 def addition_of(
@@ -84,6 +94,7 @@ def addition_of(
                 http=_request_authorizer(config, cluster),
                 tcp=_connection_authorizer(config, cluster),
                 place=arguments.insert_options,
+                before_http=(_ambiguity_check(config), claims_filter()),
             )
         case OtelArguments():
             return ChainAddition("open_telemetry", log=_otel_log(arguments.config, cluster))
@@ -148,6 +159,16 @@ def _grpc_service(wanted: GrpcTarget, cluster: str) -> GrpcService:
 
 def _headers(headers: Sequence[ExtensionHeader]) -> list[HeaderValue]:
     return [HeaderValue(key=header.key.lower(), value=header.value) for header in headers]
+
+
+def _ambiguity_check(config: ext_authz.AuthzConfig) -> HttpFilter:
+    """Refuses requests that the authorizer and the application may read differently (ADR 78)."""
+    response = (config.http_service or ext_authz.AuthzHttpService()).authorization_response
+    verified = filter(
+        HEADER_NAME.fullmatch, (row.exact for row in response.allowed_upstream_headers)
+    )
+    forged = (Permission(header=header_matcher(twin, None)) for twin in header_twins(*verified))
+    return refusing_filter("proconsul.before_authorizer", [path_may_fit(UNRESOLVED_PATH), *forged])
 
 
 def _connection_authorizer(config: ext_authz.AuthzConfig, cluster: str) -> Message | None:

@@ -1,0 +1,138 @@
+"""How intentions, JWTs and rate limits read paths, hosts, methods and the names of headers (ADR 78).
+
+Proxies pass requests on unchanged, and applications differ in how they decode them. So a restriction
+covers every spelling that some application takes for its subject. An allowance covers only the spelling
+that it names, and only if no application reads it as something else.
+
+All patterns have RE2's syntax, and match a whole value. Those for paths ignore a query.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from itertools import product
+from urllib.parse import unquote
+
+from proconsul.domain.golang.regexp import SIZE_MAX, compile_regexp
+
+SPELLED_CHARS_MAX = 256
+"""Bounds the size of a pattern. A longer restriction covers all that begins with this many characters."""
+WORD_BREAKS_MAX = 8
+"""A header's name has two spellings for each `-` or `_`. With more of them, not all are listed."""
+HOST_HEADERS = ("host", ":authority")
+
+_PERCENT = "%(25)*"  # A proxy and the application behind it may both decode.
+_HIDDEN_SLASH = rf"\\|{_PERCENT}(2f|5c)"
+_SLASH = f"(/|{_HIDDEN_SLASH})"
+_DOT = rf"(\.|{_PERCENT}2e)"
+_DISCARDED = f"(([^?]*{_SLASH}{_DOT})?{_DOT})?"
+"""Nothing, `.`, or anything up to a `..`. No regular expression can count how many segments that removes."""
+_BLANKS = f"({_PERCENT}([01][0-9a-f]|20))*"
+_SEPARATOR = f"({_DISCARDED}{_BLANKS}((;|{_PERCENT}3b)[^/?]*)?{_SLASH})"
+_AUTHORITY = r"([/\\]{2,}[^/?]*)?"  # Parsers of URLs read `//x/admin` as `/admin` at the host x.
+_PATH_END = f"{_BLANKS}(([;?]|{_PERCENT}(00|23|3[bf])).*)?"
+"""White space, which applications trim, and the characters at which they may cut a path."""
+_SEGMENT_END = f"({_BLANKS}{_SLASH}.*|{_PATH_END})"
+_MALFORMED = rf"\s|{_PERCENT}[0-9a-f]?{_PERCENT}(3[0-9]|[46][1-6])"
+"""White space, which parsers drop anywhere, or an escape with an escaped digit, such as `%%361` for `a`."""
+_UNREADABLE = f"[^?]*([^!-~]|{_MALFORMED}).*"
+"""No client encodes a URL in this way, so such a path counts as every restricted one."""
+
+ANY_TEXT = "(?s).*"
+"""Older Envoys read values as UTF-8. There, other bytes match no pattern, not even this one."""
+UNRESOLVED_PATH = rf"(?i)[^?]*({_SLASH}{_DOT}{{1,2}}{_SEGMENT_END}|(\\|{_MALFORMED}).*)"
+"""Paths with a dot segment in any spelling, a backslash, or a malformed part."""
+UNUSUAL_PATH = (
+    f"{UNRESOLVED_PATH}|{_UNREADABLE}"
+    "|[^?]*(//|;|%(2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae])).*"
+)
+"""Also those with an empty segment, a parameter, an escaped slash, or an escape that no URL needs."""
+VALID_HOST = r"(([\w~-]+\.)*[\w~-]*|\[[0-9A-Fa-f:.]+\])(:[0-9]*)?"
+"""All parsers find the same name in such a value."""
+
+
+def path_spellings(path: str, *, is_prefix: bool) -> str:
+    """Returns the pattern for all that an application may take for a path, or for one with a prefix.
+
+    A prefix consists of characters. If it ends with a slash, it also covers the path without that slash.
+    """
+    decoded = unquote(path, errors="surrogateescape")
+    if len(decoded) > SPELLED_CHARS_MAX:
+        decoded = decoded[:SPELLED_CHARS_MAX]
+        is_prefix = True
+    is_directory = bool(re.search(r"[^/]/\Z", decoded))
+    stem = decoded[:-1] if is_directory or decoded == "/" else decoded
+    prefix_end = _SEGMENT_END if is_directory else ".*"
+    end = prefix_end if is_prefix else f"{_SEPARATOR}*{_DISCARDED}{_PATH_END}"
+    return f"(?i){_AUTHORITY}{''.join(map(_character_spellings, stem))}{end}|{_UNREADABLE}"
+
+
+@lru_cache(256)
+def _character_spellings(character: str) -> str:
+    if character in "/\\":
+        return f"{_SEPARATOR}+"
+    escapes = sorted(
+        case.encode(errors="surrogateescape").hex("%").replace("%", _PERCENT)
+        for case in {character, character.lower(), character.upper()}
+    )
+    is_literal = "!" <= character <= "~" and character != "?"
+    literal = f"{re.escape(character)}|" if is_literal else ""
+    return f"({literal}{_PERCENT}({'|'.join(escapes)}))"
+
+
+def traversals(prefix: str) -> str:
+    """Returns the pattern for the paths that begin with a prefix, but may leave it by `..`.
+
+    A `..` is harmless if it removes a plain word behind the prefix, as in `/prefix/word/../x`.
+    """
+    directory, _, partial_name = prefix.rpartition("/")
+    if len(directory) > SPELLED_CHARS_MAX:
+        return UNRESOLVED_PATH
+    own_name = "|/[^/?]*" if partial_name else ""
+    before_dots = rf"(([^?]*(/|[^\w/?-][^/?]*){own_name})?/|[^?]*({_HIDDEN_SLASH}))"
+    return (
+        rf"(?i){re.escape(directory)}({before_dots}{_DOT}{{2}}{_SEGMENT_END}|[^?]*({_MALFORMED}).*)"
+    )
+
+
+def fold_path(path: str) -> str:
+    """Returns the form in which the paths of two rules are compared: decoded, and in lower case."""
+    return re.sub(r"((;[^/]*)?[/\\])+", "/", unquote(path).lower())
+
+
+def host_spellings(kind: str, value: str) -> str:
+    """Returns the pattern for a condition on the host, in any case, and with a final dot or a port.
+
+    `kind` is "exact", "prefix", "suffix" or "contains". If `value` has a port, only that port matches.
+    """
+    name, colon, port = re.findall(r"(?s)\A(.*?)(?:(:)([0-9]*))?\Z", value)[0]
+    start = ".*" if kind in ("suffix", "contains") else ""
+    is_open = kind in ("prefix", "contains")
+    if is_open and not colon:
+        return f"(?i){start}{re.escape(name)}.*"
+    ports = f":0*{port}" if colon else "(:[0-9]*)?"
+    return rf"(?i){start}{re.escape(name.removesuffix('.'))}\.?{ports}{'.*' if is_open else ''}"
+
+
+def method_spellings(methods: Iterable[str]) -> str:
+    """Returns the pattern for methods in any case. Frameworks run the handler of GET for HEAD."""
+    return "(?i)" + "|".join("GET|HEAD" if name == "GET" else re.escape(name) for name in methods)
+
+
+def header_twins(*names: str) -> list[str]:
+    """Returns the other names that CGI and WSGI map to the same variables, such as `x_id` for `X-Id`."""
+    twins: set[str] = set()
+    for name in names:
+        first, *words = re.split("[-_]", name.lower())
+        if len(words) > WORD_BREAKS_MAX:
+            twins.update(mark.join((first, *words)) for mark in "-_")
+        else:
+            twins.update(map("".join, product([first], *((f"-{w}", f"_{w}") for w in words))))
+    return sorted(twins.difference(map(str.lower, names)))
+
+
+def fits(pattern: str, value: str) -> bool:
+    """Evaluates a pattern of this module as Envoy does. Raises `RegexpError` if it is too large."""
+    return bool(compile_regexp(f"^(?:{pattern})$", 4 * SIZE_MAX).select([value]))

@@ -1,0 +1,76 @@
+"""Evaluates Envoy's routes and RBAC permissions for one request, which is a dict of its headers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import re2
+
+from tests.support.simulation import envoy_rules
+
+Headers = Mapping[str, str]
+
+
+def request(path: str = "/", method: str = "GET", host: str = "a.test") -> dict[str, str]:
+    return {":path": path, ":method": method, ":authority": host, "host": host}
+
+
+def matches(matcher: Any, text: str) -> bool:
+    if matcher.HasField("safe_regex"):
+        return re2.fullmatch(matcher.safe_regex.regex, text) is not None
+    return envoy_rules.matches(matcher, text)
+
+
+def has_headers(conditions: Iterable[Any], headers: Headers) -> bool:
+    def holds(condition: Any) -> bool:
+        value = headers.get(condition.name.lower())
+        if condition.present_match:
+            return (value is not None) != condition.invert_match
+        return (
+            value is not None and matches(condition.string_match, value) != condition.invert_match
+        )
+
+    return all(map(holds, conditions))
+
+
+def meets_rules(rules: Any, headers: Headers) -> bool:
+    """Returns True if any permission applies, whatever the action and the principals are."""
+    return any(
+        _meets(row, headers) for policy in rules.policies.values() for row in policy.permissions
+    )
+
+
+def _meets(permission: Any, headers: Headers) -> bool:
+    match permission.WhichOneof("rule"):
+        case "and_rules":
+            return all(_meets(rule, headers) for rule in permission.and_rules.rules)
+        case "or_rules":
+            return any(_meets(rule, headers) for rule in permission.or_rules.rules)
+        case "not_rule":
+            return not _meets(permission.not_rule, headers)
+        case "url_path":
+            return matches(permission.url_path.path, headers[":path"].partition("?")[0])
+        case "header":
+            return has_headers([permission.header], headers)
+        case _:
+            assert permission.any
+            return True
+
+
+def select_route(host: Any, headers: Headers) -> Any:
+    """Returns the first route of a virtual host that matches, or None."""
+    path = headers[":path"].partition("?")[0]
+    for route in host.routes:
+        match = route.match
+        if match.HasField("safe_regex"):
+            has_path = matches(match, path)
+        else:
+            has_path = path == match.path if match.path else path.startswith(match.prefix)
+        if has_path and has_headers(match.headers, headers):
+            return route
+    return None
+
+
+def removed_headers(host: Any, headers: Headers) -> set[str]:
+    return {*host.request_headers_to_remove, *select_route(host, headers).request_headers_to_remove}
