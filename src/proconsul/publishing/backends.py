@@ -1,4 +1,4 @@
-"""Decides which instances get a site's requests, and plans their protocol and the edge's intentions.
+"""Decides which instances get a site's requests, and plans their protocol.
 
 A route names the service itself if the edge's calls reach it anyway. Otherwise it names an alias, whose
 resolver redirects to one datacenter. The service's own routing is never changed.
@@ -20,12 +20,10 @@ from proconsul.domain.mesh.edge.binding import backends_of
 from proconsul.publishing.changes import (
     MARK,
     EntryChange,
-    IntentionChange,
     PlannedWrite,
     StoredEntries,
     delete,
     foreign_entry,
-    is_own_intention,
     is_same,
     put,
 )
@@ -120,7 +118,7 @@ def plan_backends(
     usual_protocol: str,
     stored: StoredEntries,
 ) -> Iterator[PlannedWrite]:
-    """Plans all that routes need to call these backends of one service. Raises `CommandError`.
+    """Plans the protocol and the aliases of these backends of one service. Raises `CommandError`.
 
     A `tcp` service without other callers gets `usual_protocol`, unless the operator has given one.
     """
@@ -134,8 +132,6 @@ def plan_backends(
             if stored.find(entry.KIND, entry.name) is None:
                 yield from put(stored, entry)
         _check_alias(backend, stored)
-    for target in sorted(_targets([service], stored)):
-        yield from _plan_intention(target, stored)
 
 
 def _check_alias(backend: SiteBackend, stored: StoredEntries) -> None:
@@ -189,7 +185,7 @@ def _other_callers(service: str, stored: StoredEntries) -> str:
     return "all services" if stored.allows_strangers(service) else listing(names)
 
 
-def _targets(names: Iterable[str], stored: StoredEntries) -> set[str]:
+def targets_of(names: Iterable[str], stored: StoredEntries) -> set[str]:
     """Returns the services of this mesh whose sidecars may get the calls for these names."""
     services: set[str] = set()
     for name in names:
@@ -207,7 +203,7 @@ def services_behind(
     A name also permits calls, and the backend's owner writes its chain. So this leaves out the targets
     that another service's route has on other terms.
     """
-    names = _targets([backend.service], stored) if jwt_providers else set()
+    names = targets_of([backend.service], stored) if jwt_providers else set()
     for entry in edge_routes(stored):
         route = SiteRoute.of(entry)
         is_sibling = route and SiteBackend.named(route.backend, stored).service == backend.service
@@ -217,41 +213,16 @@ def services_behind(
     return sorted({backend.service, *names} - {backend.name})
 
 
-def _plan_intention(service: str, stored: StoredEntries) -> Iterator[IntentionChange]:
-    by_source = {
-        row.source_name: row
-        for row in stored.intentions
-        if row.destination_name == service and not (row.source_peer or row.source_datacenter)
-    }
-    exact = by_source.get(EDGE_SERVICE)
-    if exact and exact.action == "deny":
-        raise CommandError(
-            f"An intention denies the edge's calls to {service}: run `proconsul intention delete"
-            f" {EDGE_SERVICE} {service}` if the internet may reach it"
-        )
-    # An intention for the edge would exempt the internet from the rules for all callers.
-    for_all = by_source.get(kinds.WILDCARD)
-    if not (exact or (for_all and for_all.permissions)):
-        yield IntentionChange(service)
-
-
 def _aliases(service: str, stored: StoredEntries) -> list[SiteBackend]:
     resolvers = stored.all(kinds.ServiceResolverConfigEntry)
     backends = (SiteBackend.named(resolver.name, stored) for resolver in resolvers)
     return [backend for backend in backends if backend.datacenter and backend.service == service]
 
 
-def plan_backend_removal(
-    service: str, stored: StoredEntries, *, at_edge: Collection[str], anywhere: Collection[str]
+def plan_alias_removal(
+    service: str, stored: StoredEntries, *, in_routes: Collection[str]
 ) -> Iterator[PlannedWrite]:
-    """Plans to delete a service's intentions and aliases, unless they are edited or in use.
-
-    The remaining routes name the backends `at_edge`, and those of all gateways name `anywhere`.
-    """
-    unused = {service, *_targets([service], stored)} - _targets(at_edge, stored)
-    for row in filter(is_own_intention, stored.intentions):
-        if row.destination_name in unused:
-            yield IntentionChange(row.destination_name, deletes=True)
+    """Plans to delete a service's aliases, unless they are edited, in a chain, or among `in_routes`."""
     for backend in _aliases(service, stored):
         generated = backend.alias_entries(_protocol(service, stored))
         unedited = [
@@ -259,7 +230,7 @@ def plan_backend_removal(
             for entry in reversed(generated)
             if (present := stored.find(entry.KIND, entry.name)) and is_same(present, entry)
         ]
-        is_used = backend.name in anywhere or _is_in_a_chain(backend.name, stored)
+        is_used = backend.name in in_routes or _is_in_a_chain(backend.name, stored)
         if not is_used and len(unedited) == len(generated):
             yield from map(delete, unedited)
 

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
 from proconsul.client import Client
-from proconsul.client.models import Intention
+from proconsul.client.models import Intention, IntentionPermission
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.edge.paths import PathSet
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.gocase import go_lower
 
 AUTHOR = "proconsul services publish"
 MARK = {"managed-by": AUTHOR}
 """The metadata of the entries that the command has written."""
+ALL_PATHS = PathSet("prefix", "/")
 _WRITTEN_BY_SERVERS = ("CreateIndex", "ModifyIndex", "Status", "Issuance")
 
 EntryT = TypeVar("EntryT", bound=kinds.ConfigEntry)
@@ -33,13 +36,9 @@ class StoredEntries:
     The methods raise `ApiError`.
     """
 
-    def __init__(self, primary: Client, planned: Sequence[PlannedWrite] = ()) -> None:
+    def __init__(self, primary: Client) -> None:
         self._primary = primary
         self._entries: dict[tuple[str, str], kinds.ConfigEntry | None] = {}
-        for write in planned:
-            if isinstance(write, EntryChange):
-                entry = write.entry.normalize()
-                self._entries[entry.KIND, go_lower(entry.name)] = None if write.deletes else entry
         self._listed: set[str] = set()
         self.intentions: Sequence[Intention] = primary.intention.list()
         self.chain = ChainEntries.of(self.find)
@@ -64,7 +63,18 @@ class StoredEntries:
 
     def after(self, writes: Sequence[PlannedWrite]) -> StoredEntries:
         """Returns the entries as a plan would leave them. The intentions are the present ones."""
-        return StoredEntries(self._primary, writes)
+        planned = copy(self)
+        planned._assume(writes)  # noqa: SLF001 - an instance of this class
+        return planned
+
+    def _assume(self, writes: Sequence[PlannedWrite]) -> None:
+        self._entries = dict(self._entries)
+        self._listed = set(self._listed)
+        self.chain = ChainEntries.of(self.find)
+        for write in writes:
+            if isinstance(write, EntryChange):
+                entry = write.entry.normalize()
+                self._entries[entry.KIND, go_lower(entry.name)] = None if write.deletes else entry
 
     def allows_strangers(self, service: str) -> bool:
         """Returns True if a caller that no intention names may connect to the service."""
@@ -142,39 +152,79 @@ class EntryChange:
 
 
 class IntentionChange(NamedTuple):
-    """Allows the edge to call a service, or deletes that intention. Other sources stay in both forms."""
+    """Sets the paths at which the edge may call a service. Without any, it deletes the intention.
+
+    Other sources stay in both forms of intentions.
+    """
 
     service: str
-    deletes: bool = False
+    paths: tuple[PathSet, ...]
+    before: tuple[PathSet, ...]
+    widened_for: str = ""
+    """The service whose discovery chain widens an intention that was written for another one."""
 
     def describe(self) -> str:
-        verb = "Delete" if self.deletes else "Create"
-        return f"{verb} the intention {EDGE_SERVICE} => {self.service} (allow)"
+        verb = "Create" if not self.before else "Change" if self.paths else "Delete"
+        paths = self.paths or self.before
+        shown = (row.value + ("*" if row.kind == "prefix" else "") for row in paths)
+        scope = "" if paths == (ALL_PATHS,) else f" {', '.join(shown)}"
+        return f"{verb} the intention {EDGE_SERVICE} => {self.service} (allow{scope})"
 
     def body(self) -> object:
         return None
 
+    def has_arrived(self, client: Client, datacenter: str) -> bool:
+        """Returns True if a datacenter admits these paths. Raises `ApiError`."""
+        found = client.intention.get(source=EDGE_SERVICE, destination=self.service, dc=datacenter)
+        return found is not None and _paths_of(found) == self.paths
+
     def apply(self, primary: Client) -> None:
-        """Raises `CommandError`. The servers refuse to create an intention that exists."""
-        if self.deletes:
-            # The API has no conditional deletion, so this looks again at the last moment.
+        """Raises `CommandError`. The API has no conditional write, so this looks again at the last moment."""
+        with error_prefix(f"Cannot change the intention {EDGE_SERVICE} => {self.service}"):
             present = primary.intention.get(source=EDGE_SERVICE, destination=self.service)
-            if present and is_own_intention(present):
+            if (admitted_paths(present) if present else ()) != self.before:
+                raise CommandError("it was changed meanwhile. Repeat the command")
+            if not self.paths:
                 primary.intention.delete(source=EDGE_SERVICE, destination=self.service)
-            return
-        primary.intention.create(
-            source_name=EDGE_SERVICE,
-            destination_name=self.service,
-            action="allow",
-            description=AUTHOR,
+                return
+            is_whole = self.paths == (ALL_PATHS,)
+            primary.intention.put(
+                source=EDGE_SERVICE,
+                destination=self.service,
+                description=AUTHOR,
+                action="allow" if is_whole else None,
+                permissions=None if is_whole else _permissions(self.paths),
+            )
+
+
+def _permissions(admitted: Sequence[PathSet]) -> list[IntentionPermission]:
+    """The final denial is needed where the default policy allows."""
+    rules = [*(("allow", paths) for paths in admitted), ("deny", ALL_PATHS)]
+    return [
+        IntentionPermission.from_raw(
+            {"Action": action, "HTTP": {f"Path{paths.kind.title()}": paths.value}}
         )
+        for action, paths in rules
+    ]
 
 
-def is_own_intention(intention: Intention) -> bool:
-    """Returns True for an intention as `IntentionChange` creates it. Metadata may be that of its entry."""
-    fields = (intention.source_name, intention.action, intention.description)
+def admitted_paths(intention: Intention) -> tuple[PathSet, ...] | None:
+    """Returns the paths of an intention as `IntentionChange` writes it, or None for any other."""
     is_plain = not (intention.source_peer or intention.source_datacenter)
-    return is_plain and fields == (EDGE_SERVICE, "allow", AUTHOR)
+    if not is_plain or (intention.source_name, intention.description) != (EDGE_SERVICE, AUTHOR):
+        return None
+    return _paths_of(intention)
+
+
+def _paths_of(intention: Intention) -> tuple[PathSet, ...] | None:
+    if not intention.permissions:
+        return (ALL_PATHS,) if intention.action == "allow" else None
+    paths = tuple(
+        PathSet("exact" if http.path_exact else "prefix", http.path_exact or http.path_prefix)
+        for permission in intention.permissions[:-1]
+        if (http := permission.http)
+    )
+    return paths if paths and _permissions(paths) == intention.permissions else None
 
 
 PlannedWrite: TypeAlias = EntryChange | IntentionChange

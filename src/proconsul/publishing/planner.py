@@ -16,12 +16,14 @@ from proconsul.publishing.backends import (
     SiteBackend,
     advise_absent,
     choose_backend,
-    plan_backend_removal,
+    plan_alias_removal,
     plan_backends,
     services_behind,
 )
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
 from proconsul.publishing.changes import PlannedWrite, StoredEntries, delete, foreign_entry, put
+from proconsul.publishing.inheritance import narrower_routes, with_protection
+from proconsul.publishing.intentions import plan_intentions, plan_narrowing
 from proconsul.publishing.placement import Placement
 from proconsul.publishing.routes import RouteOptions, SiteRoute
 from proconsul.util.command_errors import CommandError
@@ -50,6 +52,8 @@ class PublishPlan:
     orders: list[PlannedWrite] = field(default_factory=list)
     routes: list[SiteRoute] = field(default_factory=list)
     certificates: list[SiteCertificate] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    """Effects that the operator has not named."""
 
     @property
     def writes(self) -> list[PlannedWrite]:
@@ -65,29 +69,56 @@ def plan_publication(
     """Returns the plan. Raises `CommandError`, also through `ask_consent`, which takes a CA's directory."""
     plan = PublishPlan()
     backends = set()
+    routes.edge_routes(stored)  # The copies from `after` then share this read.
     for host in request.hosts:
         route = SiteRoute(host, request.path)
-        # The policy comes first, so that the route never runs without its limit.
-        plan.gateway += routes.plan_policy(route.name, request.options, stored)
         entry = stored.get(kinds.HTTPRouteConfigEntry, route.name)
         present = SiteRoute.of(entry) if entry else route
         if present is None or present.path != route.path:
             assert entry is not None
             backend = _backend_of_edited(entry, request, stored)
+            plan.gateway += routes.plan_policy(route.name, request.options, stored)
         else:
             if request.options.timeout_ms is not None:
                 present = present._replace(timeout_ms=request.options.timeout_ms)
             backend = _backend(present, request, placement, stored)
             route = present._replace(backend=backend.name)
-            if request.options.jwt_providers is not None:
-                route = route._replace(jwt_providers=request.options.jwt_providers)
-            route = route._replace(behind=services_behind(backend, route.jwt_providers, stored))
-            plan.gateway += routes.plan_route(route, stored)
+            route, options = with_protection(route, request.options, stored.after(plan.gateway))
+            route = _add_route(plan, route, backend, options, stored)
+        _protect_narrower(plan, route, stored)
         plan.routes.append(route)
         backends.add(backend)
     plan.backend += plan_backends(backends, request.protocol, placement.protocol, stored)
+    plan.backend += plan_intentions(request.service, stored.after(plan.writes))
     _add_certificates(plan, request, stored, ask_consent)
     return plan
+
+
+def _add_route(
+    plan: PublishPlan,
+    route: SiteRoute,
+    backend: SiteBackend,
+    options: RouteOptions,
+    stored: StoredEntries,
+) -> SiteRoute:
+    route = route._replace(behind=services_behind(backend, route.jwt_providers, stored))
+    # The policy comes first, so that the route never runs without its limit.
+    writes = [*routes.plan_policy(route.name, options, stored), *routes.plan_route(route, stored)]
+    plan.gateway += writes
+    for flag, origin in ((routes.JWT, route.jwt_origin), (routes.RATE_LIMIT, route.limit_origin)):
+        if writes and origin == routes.INHERITED:
+            plan.notes.append(
+                f"{route.url} inherits -{flag} from a wider path. To remove it, publish this path"
+                f" with -{flag} none"
+            )
+    return route
+
+
+def _protect_narrower(plan: PublishPlan, wider: SiteRoute, stored: StoredEntries) -> None:
+    for present in narrower_routes(wider, stored):
+        route, options = with_protection(present, RouteOptions(), stored.after(plan.gateway))
+        if route != present or options.rate_limit:
+            _add_route(plan, route, SiteBackend.named(route.backend, stored), options, stored)
 
 
 def _backend(
@@ -192,13 +223,9 @@ def plan_withdrawal(
         *left,
         *stored.all(kinds.TCPRouteConfigEntry),
     ]
-    at_edge = [entry for entry in remaining if EDGE_SERVICE in gateways_of(entry)]
-    writes += plan_backend_removal(
-        service,
-        stored,
-        at_edge={name for entry in at_edge for name in backends_of(entry)},
-        anywhere={name for entry in remaining for name in backends_of(entry)},
-    )
+    writes += plan_narrowing(service, stored.after(writes))
+    in_routes = {name for entry in remaining for name in backends_of(entry)}
+    writes += plan_alias_removal(service, stored, in_routes=in_routes)
     needed = _hostnames(entry for entry in left if EDGE_SERVICE in gateways_of(entry))
     writes += certificates.plan_retirement({*hosts, *ended.values()}, stored, needed=needed)
     return writes, foreign

@@ -120,7 +120,7 @@ class Rollout:
 
     def _has_intentions(self) -> bool:
         return all(
-            self._reader.intention.get(source=EDGE_SERVICE, destination=write.service, dc=home)
+            write.has_arrived(self._reader, home)
             for write in self._plan.backend
             if isinstance(write, IntentionChange)
             for home in self._placement.homes

@@ -39,6 +39,11 @@ from proconsul.publishing.listeners import HTTPS
 from proconsul.util.command_errors import CommandError
 
 REVISION_HEADER = "x-route-revision"
+JWT = "jwt-provider"
+RATE_LIMIT = "rate-limit"
+"""The keys in a route's metadata for the origin of these settings. A given value has no such key."""
+INHERITED = "inherited"
+TURNED_OFF = "none"
 _CORS = RouteCORS(
     allow_methods=["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"],
     allow_headers=["Authorization", "Content-Type"],
@@ -69,6 +74,9 @@ class SiteRoute(NamedTuple):
     """Services to which `backend` leads. They have the weight 0, so that a JWT protects them too."""
     timeout_ms: int = 0
     """The limit for a whole response, or 0. It also replaces the edge's limit for silence, if longer."""
+    jwt_origin: str = ""
+    limit_origin: str = ""
+    """Each is `INHERITED`, `TURNED_OFF` or empty."""
 
     @classmethod
     def of(cls, entry: r.HTTPRouteConfigEntry) -> SiteRoute | None:
@@ -82,6 +90,8 @@ class SiteRoute(NamedTuple):
         route = cls(entry.hostnames[0], rule.matches[0].path.value, backend, providers, behind)
         if timeouts := rule.filters.timeout_filter:
             route = route._replace(timeout_ms=timeouts.request_timeout_ns // 10**6)
+        meta = entry.meta or {}
+        route = route._replace(jwt_origin=meta.get(JWT, ""), limit_origin=meta.get(RATE_LIMIT, ""))
         return route if is_same(route.entry(), entry) else None
 
     @property
@@ -122,8 +132,10 @@ class SiteRoute(NamedTuple):
             ],
         )
         parent = ResourceReference(kinds.API_GATEWAY, EDGE_SERVICE, HTTPS)
+        origins = {JWT: self.jwt_origin, RATE_LIMIT: self.limit_origin}
+        meta = MARK | {key: origin for key, origin in origins.items() if origin}
         return r.HTTPRouteConfigEntry(
-            name=self.name, parents=[parent], hostnames=[self.host], rules=[rule], meta=MARK
+            name=self.name, parents=[parent], hostnames=[self.host], rules=[rule], meta=meta
         )
 
 
@@ -132,6 +144,11 @@ def edge_routes(stored: StoredEntries) -> list[r.HTTPRouteConfigEntry]:
     return [
         route for route in stored.all(r.HTTPRouteConfigEntry) if EDGE_SERVICE in gateways_of(route)
     ]
+
+
+def generated_routes(stored: StoredEntries) -> list[SiteRoute]:
+    """Returns the routes that the command has written, and that nobody has edited."""
+    return list(filter(None, map(SiteRoute.of, edge_routes(stored))))
 
 
 def has_path(entry: r.HTTPRouteConfigEntry, path: str) -> bool:
@@ -166,14 +183,14 @@ def plan_policy(name: str, options: RouteOptions, stored: StoredEntries) -> Iter
     after = _with_options(before, options)
     if is_same(before, after):
         return
-    if present and not _is_unedited(present):
+    if present and not is_unedited(present):
         raise foreign_entry(present, "change it with `proconsul config write`")
     yield from put(stored, after) if after.cors or after.rate_limit else [delete(before)]
 
 
 def plan_policy_removal(name: str, stored: StoredEntries) -> Iterator[EntryChange]:
     """Plans to delete the policy of a route, unless an operator has edited it."""
-    if (present := stored.get(RoutePolicyConfigEntry, name)) and _is_unedited(present):
+    if (present := stored.get(RoutePolicyConfigEntry, name)) and is_unedited(present):
         yield delete(present)
 
 
@@ -187,7 +204,8 @@ def _with_options(policy: RoutePolicyConfigEntry, options: RouteOptions) -> Rout
     return policy
 
 
-def _is_unedited(policy: RoutePolicyConfigEntry) -> bool:
+def is_unedited(policy: RoutePolicyConfigEntry) -> bool:
+    """Returns True if the command could have written the policy."""
     limit = policy.rate_limit
     options = RouteOptions(
         cors_origins=policy.cors.allow_origins if policy.cors else None,

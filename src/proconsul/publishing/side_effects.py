@@ -18,7 +18,8 @@ from proconsul.domain.mesh.edge.protection import blocked_routes
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.publishing import listeners, routes
 from proconsul.publishing.backends import SiteBackend
-from proconsul.publishing.changes import PlannedWrite, StoredEntries
+from proconsul.publishing.changes import IntentionChange, PlannedWrite, StoredEntries
+from proconsul.publishing.inheritance import is_within
 from proconsul.publishing.routes import SiteRoute
 
 _ANY_DATACENTER = "any"
@@ -26,16 +27,23 @@ _ANY_DATACENTER = "any"
 
 
 def side_effects(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[str]:
-    """Describes the routes that would begin to fail, and the new ways around a JWT. Raises `ApiError`."""
+    """Describes the routes that would begin to fail, and the paths that would open. Raises `ApiError`."""
     planned = stored.after(writes)
     before = _generated(stored)
     known = set(_faults(stored, before))
     # The path of a deleted route still counts, because a wider route may take its requests.
-    return sorted(set(_faults(planned, before | _generated(planned))) - known)
+    faults = set(_faults(planned, before | _generated(planned))) - known
+    faults.update(
+        f"the resolver, router or splitter of {write.widened_for} makes further paths of"
+        f" {write.service} public"
+        for write in writes
+        if isinstance(write, IntentionChange) and write.widened_for
+    )
+    return sorted(faults)
 
 
 def _generated(stored: StoredEntries) -> dict[str, SiteRoute]:
-    return {route.name: route for route in map(SiteRoute.of, routes.edge_routes(stored)) if route}
+    return {route.name: route for route in routes.generated_routes(stored)}
 
 
 def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[str]:
@@ -55,8 +63,31 @@ def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[
     for entry, predicate in blocked_routes(bound, stored.chain, _ANY_DATACENTER):
         yield f"the {entry.KIND} {entry.name} {predicate}"
     table = route_table(row for row in bound if row.listener.name == listeners.HTTPS)
+    present = routes.generated_routes(stored)
     for route in protected:
         yield from _ways_around(route, table, stored)
+        yield from _open_parts(route, present, stored)
+
+
+def _open_parts(
+    route: SiteRoute, others: Sequence[SiteRoute], stored: StoredEntries
+) -> Iterator[str]:
+    """Finds narrower paths of the same service that are open at any host, unless that was asked for."""
+    own = SiteBackend.named(route.backend, stored)
+    opened = [
+        row
+        for row in others
+        if row.jwt_origin == routes.TURNED_OFF and is_within(row.path, route.path)
+    ]
+    for other in others:
+        if other.jwt_providers or not is_within(other.path, route.path):
+            continue
+        if not any(row.host == other.host and is_within(other.path, row.path) for row in opened):
+            backend = SiteBackend.named(other.backend, stored)
+            if backend.service == own.service and _may_overlap(
+                own.datacenter, {backend.datacenter}
+            ):
+                yield f"{other.url} reaches {own.service} without a JWT, by the http-route {other.name}"
 
 
 def _ways_around(route: SiteRoute, table: RouteTable, stored: StoredEntries) -> Iterator[str]:

@@ -12,17 +12,18 @@ import pytest
 
 from proconsul.cli.main import main
 from proconsul.publishing.backends import SiteBackend, choose_backend
-from proconsul.publishing.changes import StoredEntries
+from proconsul.publishing.changes import AUTHOR, StoredEntries
 from proconsul.publishing.placement import EdgeInstance, Placement
 from proconsul.publishing.planner import plan_withdrawal
 from proconsul.testing.agent import DevAgent, running_agent
 from proconsul.util.command_errors import CommandError
 from tests.support.certs import TestAuthority
+from tests.support.edge_routes import route, rule, token_of
 
 # In this order, no entry is needed by a later one.
 KINDS = (
     "http-route", "route-policy", "api-gateway", "acme-certificate", "inline-certificate",
-    "service-intentions", "service-splitter", "service-resolver",
+    "service-intentions", "service-router", "service-splitter", "service-resolver",
     "service-failover", "service-defaults", "jwt-provider",
 )  # fmt: skip
 CA = "-acme-directory https://127.0.0.1:1/dir"
@@ -199,6 +200,88 @@ def test_a_protected_path_is_not_opened_by_accident(operator: Operator) -> None:
     operator.run("publish web -host b.shop.test")
     output = operator.run("unpublish web")
     assert output.index("b.shop.test\n") < output.index("~admin")
+
+
+def _protection(operator: Operator, name: str) -> tuple[bool, int]:
+    """Returns whether a route below a.shop.test needs a JWT, and its rate limit."""
+    rules = operator.client.config.get("http-route", f"a.shop.test~{name}")["Rules"]
+    policy = operator.client.config.get("route-policy", f"a.shop.test~{name}")
+    return "login" in str(rules), policy["RateLimit"]["RequestsPerClient"] if policy else 0
+
+
+def test_a_narrower_path_inherits_protection_unless_it_is_opened(operator: Operator) -> None:
+    protect = _open_site(operator)
+    below = "publish web -host a.shop.test -path"
+    operator.run(f"{below} /ADMIN/earlier")
+    operator.run(f"{below} /admin/open -jwt-provider none -rate-limit none")
+    operator.run(f"{protect} -rate-limit 5/s")
+    assert "inherits -jwt-provider" in operator.run(f"{below} /admin/export -rate-limit 100/s")
+    operator.run(f"{below} /admin/open/more")
+    operator.run(f"{below} /admins")
+    operator.run(f"{protect} -rate-limit 6/s")
+    assert not operator.run(protect)
+    assert _protection(operator, "ADMIN~earlier") == (True, 6)
+    assert _protection(operator, "admin~export") == (True, 100)
+    for name in ("admin~open", "admin~open~more", "admins"):
+        assert _protection(operator, name) == (False, 0)
+    assert "without a JWT" in operator.refused("publish web -host b.shop.test -path /admin/export")
+
+
+def test_a_path_inherits_from_an_operators_wildcard_but_never_without_its_claims(
+    operator: Operator,
+) -> None:
+    _open_site(operator)
+    operator.run("unpublish web")
+    rules = [
+        rule("/staff", "web", JWT=token_of("login")),
+        rule("/admin", "web", JWT=token_of("login", role="admin")),
+    ]
+    operator.write("http-route", "own", **route("own", *rules, Hostnames=["*.shop.test"]))
+    line = f"publish web -host a.shop.test {operator.files('a.shop.test')} -path"
+    assert "cannot inherit its claims" in operator.refused(f"{line} /admin/x")
+    operator.run(f"{line} /staff/x")
+    assert _protection(operator, "staff~x") == (True, 0)
+
+
+def _admitted(operator: Operator, service: str) -> list[str]:
+    intention = operator.client.intention.get(source="edge", destination=service)
+    if not intention.permissions:
+        return [intention.action]
+    *allowances, last = intention.permissions
+    assert (last.action, last.http.path_prefix) == ("deny", "/")
+    return [row.http.path_exact or f"{row.http.path_prefix}*" for row in allowances]
+
+
+def test_the_intention_admits_only_published_paths_whatever_another_service_redirects(
+    operator: Operator,
+) -> None:
+    _open_site(operator)
+    line = "publish api -host b.shop.test -path"
+    operator.run(f"{line} /webhook")
+    operator.write("service-resolver", "web", Redirect={"Service": "api"})
+    operator.run(f"{line} /v1")
+    assert _admitted(operator, "api") == ["/v1", "/v1/*", "/webhook", "/webhook/*"]
+    assert "further paths of api" in operator.refused("publish web -host a.shop.test")
+    operator.run("unpublish api -path /v1")
+    assert _admitted(operator, "api") == ["/webhook", "/webhook/*"]
+    operator.run("publish web -host a.shop.test -force")
+    assert not operator.run(f"{line} /webhook")
+    assert _admitted(operator, "api") == ["allow"]
+    operator.run("unpublish web")
+    assert _admitted(operator, "api") == ["/webhook", "/webhook/*"]
+
+
+def test_an_intention_of_an_earlier_release_narrows_and_follows_rewrites(
+    operator: Operator,
+) -> None:
+    operator.client.intention.put(
+        source="edge", destination="api", action="allow", description=AUTHOR
+    )
+    operator.write("service-defaults", "api", Protocol="http")
+    rewrite = {"Match": {"HTTP": {"PathPrefix": "/v1/a"}}, "Destination": {"PrefixRewrite": "/b"}}
+    operator.write("service-router", "api", Routes=[rewrite])
+    operator.run(f"publish api -host a.test -path /v1 {operator.files('a.test')}")
+    assert _admitted(operator, "api") == ["/b*", "/v1", "/v1/*"]
 
 
 def test_an_alias_stays_while_a_splitter_names_it(operator: Operator) -> None:

@@ -41,7 +41,7 @@ _PATH = re.compile(r"(/\.?[\w-][\w.-]*)*/?", re.ASCII)
 _UNITS_S = {"s": 1, "m": 60, "h": 3600}
 _DRY_RUN = bool_flag("dry-run", "Print the changes, without any private key, and make none.")
 _FORCE = bool_flag(
-    "force", "Go on although a route would fail, or a path with a JWT would also be open."
+    "force", "Go on although a route would fail, or a protected or unpublished path would be open."
 )
 
 
@@ -90,8 +90,9 @@ def publish(parsed: Parsed) -> None:
 
     $ proconsul services publish -host shop.example.com web
 
-    A repeated command changes what you name, and keeps the rest. Several services
-    can share a host, and a service in a branch needs the branch's name:
+    A repeated command changes what you name, and keeps the rest. A path inherits
+    -jwt-provider and -rate-limit from a wider one, unless you give its own, or none.
+    Several services can share a host, and a service in a branch needs the branch's name:
 
     $ proconsul services publish -host shop.example.com -path /api -rate-limit 10/s api
     $ proconsul services publish -host shop7.example.com -datacenter shop7 till
@@ -106,6 +107,8 @@ def publish(parsed: Parsed) -> None:
         ask_consent = cache(_mention_terms if parsed["dry-run"] else _ask_consent)
         plan = plan_publication(request, placement, stored, ask_consent)
         _check_side_effects(parsed, plan.writes, stored)
+    for note in plan.notes:
+        out(f"==> {note}")
     if parsed["dry-run"]:
         _print_writes([*plan.writes, *plan_succession(plan, stored)])
         return
