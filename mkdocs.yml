@@ -125,6 +125,7 @@ nav:
           - API gateway: reference/api-gateway.md
           - Routes of API gateways: reference/gateway-routes.md
           - What proxies change: reference/proxied-traffic.md
+          - How rules read a request: reference/request-matching.md
           - Certificates by ACME: reference/acme.md
           - Envoy extensions: reference/envoy-extensions.md
           - ACL rules: reference/acl-rules.md
