@@ -115,7 +115,7 @@ def test_challenges_precede_tokens_and_routes_but_only_for_managed_hosts(
         for host in (*entry["Hostnames"], "SHOP.test"):
             assert edge.wait_for(200, f"http://{host}{PATH}/{TOKEN}").body == expected
         assert edge.request(f"http://b.guarded.test{PATH}/{TOKEN}").status == 401
-        assert edge.request(f"http://a.guarded.test{PATH}/../../{TOKEN}").status == 401
+        assert edge.request(f"http://a.guarded.test{PATH}/../../{TOKEN}").status == 404
         assert edge.request(f"http://shop.test.other.test{PATH}/{TOKEN}").status == 404
         for token in ("", "short", f"{TOKEN}<b>", f"{TOKEN}?a", f"{TOKEN}/a", TOKEN * 7):
             assert edge.request(f"http://shop.test{PATH}/{token}").status == 404
