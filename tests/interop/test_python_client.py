@@ -180,6 +180,18 @@ def test_locks_contend_with_consuls_command(client: Client, name: str, limit: in
     assert lock.session not in [session.id for session in client.session.list()]
 
 
+@pytest.mark.parametrize("limit", [1, 2])
+def test_a_lock_leaves_no_key(client: Client, name: str, limit: int) -> None:
+    with client.lock(name, limit=limit):
+        assert client.kv.keys(name)
+    assert not client.kv.keys(name)
+
+
+def test_an_invalid_ttl_is_not_taken_for_an_outage(client: Client, name: str) -> None:
+    with pytest.raises(ApiError, match="Invalid Session TTL"), client.lock(name, ttl_s=0.1):
+        pass
+
+
 def test_a_lock_overwrites_no_data(client: Client, name: str) -> None:
     client.kv.put(name, "data")
     with pytest.raises(LockConflictError), client.leadership(name, "a"):
@@ -210,6 +222,7 @@ def test_a_destroyed_session_is_reported(client: Client, name: str, limit: int) 
     assert lock.lost.wait(60)
     with pytest.raises(LockLostError):
         block.close()
+    assert not client.kv.keys(name)
 
 
 def test_the_command_stops_its_child_when_the_lock_is_lost(name: str) -> None:

@@ -116,6 +116,11 @@ def soak_directory(name: str) -> Path:
     return found or missing(f"no {name} in .peers: run scripts/get-peers --soak as root")
 
 
+def gunicorn() -> Path:
+    """Returns the directory of gunicorn's package, which only `make soak` installs."""
+    return soak_directory("applications") / "lib/python3.11/site-packages/gunicorn"
+
+
 def rpmbuild() -> str:
     """Returns the path of the program that builds RPM packages."""
     return shutil.which("rpmbuild") or missing("no rpmbuild: apt-get install rpm")

@@ -129,7 +129,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
     ) -> AbstractAsyncContextManager[str]:
         """Registers a service during a block, which gets its ID, and keeps a TTL check of it alive."""
         _refuse_async_callbacks(options)
-        return registered(self, Registrant(name, **options))
+        return registered(self, Registrant(name, self.settings.address, **options))
 
 
 def _refuse_async_callbacks(options: Mapping[str, object]) -> None:

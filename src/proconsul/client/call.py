@@ -43,6 +43,8 @@ class ApiCall(Generic[T]):
     """How long the agent may hold the request back."""
     timeout_s: float | None = None
     """Replaces the timeout of the client."""
+    timeout_s_max: float | None = None
+    """Shortens a longer timeout."""
 
     def __init__(
         self,
@@ -79,6 +81,10 @@ class ApiCall(Generic[T]):
     def with_timeout(self, timeout_s: float) -> Self:
         """Returns the same call with its own limit for each operation on the socket."""
         return self._replace(timeout_s=timeout_s)
+
+    def with_timeout_at_most(self, timeout_s: float) -> Self:
+        """Returns the same call with this limit, unless the call or the client has a shorter one."""
+        return self._replace(timeout_s_max=timeout_s)
 
     def returning(self, returns: str | Callable[[ApiResponse[Any]], U]) -> ApiCall[U]:
         """Returns the same call with another annotation or function for its result."""

@@ -138,4 +138,4 @@ class Client(ApiGroups["Client"]):
         from proconsul.client.recipes.registration import Registrant
         from proconsul.client.recipes.sync import registered
 
-        return registered(self, Registrant(name, **options))
+        return registered(self, Registrant(name, self.settings.address, **options))

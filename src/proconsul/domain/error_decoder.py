@@ -38,6 +38,10 @@ class LeadershipLostError(UndecidedError):
     """The leader was deposed while it committed a write."""
 
 
+class NodeNotReadyError(ProconsulError):
+    """The catalog lacks a node, or has a failing check of it, as it does while the node's agent restarts."""
+
+
 class TransactionDoneError(ProconsulError):
     """A transaction was committed, but its results are too large for a response."""
 
@@ -102,6 +106,7 @@ _TRAITS: dict[type[ProconsulError], str] = {
     LeadershipLostError: "leadership lost while committing log",
     UndecidedError: "timed out waiting for raft apply|raft is already shutdown"
     f"|^{_CALLING}(?s:.*)(EOF|stream closed|stream reset|session shutdown|connection reset|timeout)",
+    NodeNotReadyError: 'Missing node registration|Check "" is in critical state',
     TransactionDoneError: "the transaction is done",
     AclRowMissingError: f"does not exist: {errors.AclNotFoundError.MESSAGE}",
     ProtocolConflictError: "permit advanced routing|inconsistent protocols|listener protocol",

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import tempfile
+from contextlib import ExitStack, nullcontext
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from proconsul.client import (
+    AgentAbsentError,
     ApiCall,
     ApiError,
     ApiResponse,
     AsyncClient,
+    Client,
     ClientClosedError,
     LockLostError,
     LockTimeoutError,
@@ -32,10 +38,17 @@ def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("proconsul.client.asynchronous.monotonic", now)
 
 
+@pytest.fixture
+def shared_ids(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    monkeypatch.setattr(tempfile, "gettempdir", lambda: str(tmp_path))
+    return tmp_path
+
+
 class Scripted(AsyncClient):
     """Responds with pairs of index and key, or with errors. It is closed after the last one."""
 
     def __init__(self, *script: tuple[int | str, str] | ApiError) -> None:
+        super().__init__("agent:8500")
         self._script = list(script)
         self.positions: list[object] = []
         self.times: list[float] = []
@@ -138,12 +151,10 @@ class OneKey(AsyncClient):
             case _, {"acquire": session}:
                 self.holder = self.holder or session
                 return self.holder == session
-            case _, {"release": session}:
-                if self.holder != session:
-                    return False
+            case _, {"cas": 7} if call.method == "DELETE":
                 self.holder = ""
                 return True
-        return [{"Key": "a/.lock", "Flags": LOCK_FLAG, "Session": self.holder}]
+        return [{"Key": "a/.lock", "Flags": LOCK_FLAG, "Session": self.holder, "ModifyIndex": 7}]
 
 
 async def hold(client: AsyncClient, seconds: float, **options: Any) -> None:
@@ -206,8 +217,80 @@ async def test_a_loss_that_only_the_release_reveals_is_reported() -> None:
     with pytest.raises(LockLostError):
         async with client.lock("a"):
             client.holder = "another"
+    assert client.holder == "another"
 
 
+async def test_a_candidate_waits_for_an_absent_agent_unless_it_should_not() -> None:
+    client = OneKey()
+    client.outage = (0, 100)
+    for options in ({"fail_fast": True}, {"timeout_s": 20}):
+        with pytest.raises(NoResponseError):
+            await hold(client, 1, **options)
+    assert now() == pytest.approx(20)
+    await hold(client, 1)
+
+
+class SyncOneKey(Client):
+    """Notes the paths of its requests, and raises `error` if that is set."""
+
+    def __init__(self) -> None:
+        super().__init__("agent:8500")
+        self.servers = OneKey()
+        self.paths: list[str] = []
+        self.error: ApiError | None = None
+
+    def send(self, call: ApiCall[Any]) -> ApiResponse[Any]:
+        if self.error:
+            raise self.error
+        self.paths.append(call.path)
+        return ApiResponse(call, 200, {}, json.dumps(self.servers._apply(call)).encode())
+
+    @property
+    def has_deregistered(self) -> bool:
+        return any("deregister" in path for path in self.paths)
+
+
+@pytest.mark.usefixtures("shared_ids")
+@pytest.mark.parametrize("is_child", [False, True])
+async def test_a_forked_child_neither_holds_nor_releases(is_child: bool) -> None:
+    client = SyncOneKey()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("proconsul.client.recipes.sync.in_background", lambda *_, **__: nullcontext())
+        with client.registration("web"), client.lock("a") as lock:
+            if is_child:
+                patch.setattr(os, "getpid", lambda: 0)
+            assert lock.is_held != is_child == lock.lost.is_set()
+    assert client.has_deregistered != is_child == bool(client.servers.holder)
+
+
+async def test_only_the_last_worker_deregisters(shared_ids: Path) -> None:
+    client = SyncOneKey()
+    with ExitStack() as first:
+        first.enter_context(client.registration("web", port=80))
+        client.error = AgentAbsentError("down")
+        with client.registration("web", port=80):
+            client.error = None
+            first.close()
+            assert not client.has_deregistered
+    assert client.has_deregistered
+    assert not os.listdir(shared_ids)
+
+
+@pytest.mark.usefixtures("shared_ids")
+async def test_a_worker_registers_only_after_the_last_one_has_deregistered() -> None:
+    old = Registrant("web")
+    list(old.start())
+    leaving = old.deregister()
+    next(leaving)
+    new = Registrant("web")
+    starting = new.start()
+    assert isinstance(next(starting), float)
+    list(leaving)
+    assert next(starting).path == "/v1/agent/service/register"
+    assert list(new.deregister())
+
+
+@pytest.mark.usefixtures("shared_ids")
 @pytest.mark.parametrize(("error", "requests"), [(ApiError("", 400), 1), (NoResponseError(""), 2)])
 async def test_a_failed_registration_is_undone_only_if_it_may_exist(
     error: ApiError, requests: int

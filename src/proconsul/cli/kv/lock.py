@@ -65,6 +65,7 @@ class _Runner:
             prefix,
             limit=parsed["n"],
             timeout_s=parsed["timeout"] or None,
+            fail_fast=True,
             session_name=name,
             node_checks=["serfHealth"],
             monitor_retries=parsed["monitor-retry"],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -83,6 +84,7 @@ async def changes(client: AsyncClient, watcher: Watcher[T]) -> AsyncGenerator[T,
 @asynccontextmanager
 async def holding(client: AsyncClient, contender: Contender) -> AsyncIterator[HeldLock]:
     """Holds a lock during the block. Its loss cancels the block, and raises `LockLostError`."""
+    process = os.getpid()
     loop = asyncio.get_running_loop()
     lost = asyncio.Event()
     contender.on_lost.insert(0, lambda: loop.call_soon_threadsafe(lost.set))
@@ -105,17 +107,21 @@ async def holding(client: AsyncClient, contender: Contender) -> AsyncIterator[He
             if not block.expired():
                 raise
     finally:
-        await _clean_up(client, contender.release())
-    held.check()
+        if os.getpid() == process:
+            await _clean_up(client, contender.release())
+    if os.getpid() == process:
+        held.check()
 
 
 @asynccontextmanager
 async def registered(client: AsyncClient, registrant: Registrant) -> AsyncIterator[str]:
     """Keeps a service registered during the block, and yields its ID."""
+    process = os.getpid()
     try:
-        await run_routine(client, registrant.register())
+        await run_routine(client, registrant.start())
         async with TaskScope(f"service {registrant.id}") as scope:
             _ = scope.spawn("heartbeat", run_routine(client, registrant.keep_alive()))
             yield registrant.id
     finally:
-        await _clean_up(client, registrant.deregister())
+        if os.getpid() == process:
+            await _clean_up(client, registrant.deregister())

@@ -7,20 +7,23 @@ it sent the last successful renewal, which is before the servers can give the lo
 from __future__ import annotations
 
 import math
+import os
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TypedDict
 
 from proconsul.client.api import calls
 from proconsul.client.errors import ApiError, LockLostError, LockTimeoutError
 from proconsul.client.recipes.lease import SessionLease
-from proconsul.client.recipes.lock_layouts import LockLayout, modify_index
+from proconsul.client.recipes.lock_layouts import LockLayout, delete_if_unused, modify_index
 from proconsul.client.recipes.routine import (
     Routine,
     is_temporary,
     is_worth_logging,
     new_backoff,
     warn,
+    with_timeouts,
 )
 from proconsul.client.recipes.watch import Watcher
 
@@ -34,6 +37,8 @@ class LockOptions(TypedDict, total=False):
 
     timeout_s: float | None
     """How long to wait for the lock. 0 tries once. Default: without limit."""
+    fail_fast: bool
+    """Raises if the first request fails, instead of waiting for the agent and the servers. Default: False."""
     ttl_s: float
     """The TTL of the session, for which the servers' minimum is usually 10. Default: 15."""
     lock_delay_s: float
@@ -48,7 +53,7 @@ class LockOptions(TypedDict, total=False):
 
 
 class HeldLock:
-    """A lock or a leadership, during its block."""
+    """A lock or a leadership, during its block. In a forked child, it counts as lost."""
 
     def __init__(
         self, key: str, lease: SessionLease, fencing_token: int, on_lost: list[Callable[[], object]]
@@ -57,15 +62,35 @@ class HeldLock:
         self.session = lease.id
         self.fencing_token = fencing_token
         """A number that is greater for each later holder of an exclusive lock."""
-        self.lost = threading.Event()
-        """Is set when the lock is lost."""
+        self._lost = threading.Event()
+        self._process = os.getpid()
         self._lease = lease
         self._on_lost = on_lost
         self._errors: list[LockLostError] = []
 
     @property
+    def lost(self) -> threading.Event:
+        """Is set when the lock is lost."""
+        self._notice_fork()
+        return self._lost
+
+    @lost.setter
+    def lost(self, event: threading.Event) -> None:
+        self._lost = event
+
+    def _notice_fork(self) -> None:
+        """A child lacks the guards, so it would not learn of a loss. The callbacks are the parent's."""
+        if self._process != os.getpid():
+            reason = f"belongs to the process {self._process}, and a fork does not inherit it"
+            self._errors = [LockLostError(f"the lock {self.key} {reason}")]
+            self._lost = threading.Event()  # A thread of the parent may have held its mutex.
+            self._lost.set()
+            self._process = os.getpid()
+
+    @property
     def is_held(self) -> bool:
         """False once the lock is lost or released. It reads the clock, in case the process was paused."""
+        self._notice_fork()
         if self._lease.remaining_s() <= 0 and self._lease.id:
             self.report_loss(_EXPIRED)
         return bool(self._lease.id) and not self._errors
@@ -96,6 +121,7 @@ class Contender:
         now: Callable[[], float],
         *,
         timeout_s: float | None = None,
+        fail_fast: bool = False,
         ttl_s: float = 15.0,
         lock_delay_s: float = 15.0,
         session_name: str = "",
@@ -109,12 +135,14 @@ class Contender:
             name=session_name or f"Lock at '{layout.key}'",
             ttl=f"{ttl_s:g}s",
             lock_delay=f"{lock_delay_s:g}s",
-            behavior=layout.behavior,
+            behavior="delete",  # so that a holder that dies leaves no key
             node_checks=node_checks,
         )
         self._layout = layout
         self._now = now
         self._timeout_s = math.inf if timeout_s is None else timeout_s
+        self._fail_fast = fail_fast
+        self._ttl_s = ttl_s
         self._monitor_retries = monitor_retries
         self._lease = SessionLease(create, ttl_s, now)
         self._watcher = Watcher(layout.read.with_timeout(ttl_s), now)
@@ -123,15 +151,21 @@ class Contender:
         self.on_lost = [on_lost] if on_lost else []
 
     def acquire(self) -> Routine[HeldLock]:
-        """Waits for the lock. Once it has a session, it outlasts outages. Raises `ApiError`."""
+        """Waits for the lock, also through outages. Raises `ApiError`."""
         deadline = self._now() + self._timeout_s
+        return with_timeouts(self._wait(deadline), lambda: min(deadline - self._now(), self._ttl_s))
+
+    def _wait(self, deadline: float) -> Routine[HeldLock]:
         backoff = new_backoff()
-        yield from self._lease.ensure()
+        if self._fail_fast:
+            yield from self._lease.ensure()
         while True:
             try:
+                yield from self._lease.ensure()
                 token = yield from self._contend(deadline)
             except ApiError as error:
-                if not is_temporary(error) or self._now() >= deadline:
+                has_succeeded = bool(self._lease.id)
+                if not is_temporary(error, has_succeeded=has_succeeded) or self._now() >= deadline:
                     raise
                 if is_worth_logging(backoff):
                     warn(f"acquire {self._layout.key}, and will try again", error)
@@ -193,7 +227,11 @@ class Contender:
 
     def release(self) -> Routine[None]:
         """Frees the lock and destroys the session. If that fails, both expire later."""
+        return with_timeouts(self._release(), lambda: 2 * self._lease.interval_s)
+
+    def _release(self) -> Routine[None]:
         held = self._held
+        was_ours = False
         is_lost = held is not None and not held.is_held
         try:
             if self._has_claimed and not is_lost:
@@ -204,3 +242,6 @@ class Contender:
             if held is not None:
                 warn(f"release {held.key}", error)
         yield from self._lease.destroy()
+        if self._has_claimed and self._layout.limit > 1 and not was_ours:
+            with suppress(ApiError):  # The list of holders belongs to no session.
+                yield from delete_if_unused(self._layout)

@@ -23,7 +23,6 @@ SEMAPHORE_FLAG = 0xE0F69A2BAA414DE0
 class MutexLayout:
     """A key that one session holds."""
 
-    behavior = "release"
     limit = 1
 
     def __init__(self, key: str, value: bytes | str) -> None:
@@ -43,14 +42,15 @@ class MutexLayout:
         return result_of(calls.kv.put(self.key, self._value, flags=LOCK_FLAG, acquire=session))
 
     def release(self, session: str) -> Routine[bool]:
-        """Releases the lock without a lock delay. Returns False if the session did not hold it."""
-        return result_of(calls.kv.put(self.key, self._value, flags=LOCK_FLAG, release=session))
+        """Deletes the key, which starts no lock delay. Returns False if the session did not hold it."""
+        while session in self.holders(entries := (yield from result_of(self.read))):
+            if (yield from result_of(calls.kv.delete(self.key, cas=entries[0].modify_index))):
+                return True
+        return False
 
 
 class SemaphoreLayout:
     """A folder with a key for each contender. Its key `.lock` lists at most `limit` holders."""
-
-    behavior = "delete"
 
     def __init__(self, folder: str, value: bytes | str, limit: int) -> None:
         self.key = f"{folder}.lock"
@@ -85,7 +85,7 @@ class SemaphoreLayout:
         return (yield from self._write([*self.holders(entries), session], entries))
 
     def release(self, session: str) -> Routine[bool]:
-        """Frees the slot. Returns False if the session had none."""
+        """Frees the slot, and deletes the list with the last one. Returns False if the session had none."""
         while session in (holders := self.holders(entries := (yield from result_of(self.read)))):
             holders.remove(session)
             if (yield from self._write(holders, entries)):
@@ -96,6 +96,8 @@ class SemaphoreLayout:
     def _write(self, holders: list[str], entries: list[KVPair]) -> Routine[bool]:
         state = json.dumps({"Limit": self.limit, "Holders": dict.fromkeys(holders, True)})
         index = modify_index(self.key, entries)
+        if not holders:
+            return result_of(calls.kv.delete(self.key, cas=index))
         return result_of(calls.kv.put(self.key, state, flags=SEMAPHORE_FLAG, cas=index))
 
 

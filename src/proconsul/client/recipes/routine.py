@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
 from proconsul.client.call import ApiCall, ApiResponse
@@ -16,12 +16,32 @@ T = TypeVar("T")
 Routine = Generator[ApiCall[Any] | float, Any, T]
 
 FIRST_RETRY_S = 0.25
+TIMEOUT_S_MIN = 5.0
+"""A recipe allows a slow agent this long, even if its own time is shorter."""
 
 
 def result_of(call: ApiCall[T]) -> Routine[T]:
     """Sends a call, and returns its result. Raises `ApiError`."""
     response: ApiResponse[T] = yield call
     return response.result()
+
+
+def with_timeouts(routine: Routine[T], timeout_s: Callable[[], float]) -> Routine[T]:
+    """Runs a routine, and limits each of its calls to `timeout_s()`, but not below `TIMEOUT_S_MIN`."""
+    try:
+        step = next(routine)
+        while True:
+            if isinstance(step, ApiCall):
+                step = step.with_timeout_at_most(max(timeout_s(), TIMEOUT_S_MIN))
+            try:
+                outcome = yield step
+            except ApiError as error:
+                step = routine.throw(error)
+            else:
+                step = routine.send(outcome)
+    except StopIteration as end:
+        result: T = end.value
+        return result
 
 
 def new_backoff() -> Backoff:
@@ -46,7 +66,7 @@ def is_temporary(error: ApiError, *, has_succeeded: bool = True) -> bool:
         NoResponseError, errors.NoLeaderError, errors.NoServersError, errors.DeposedError,
         errors.DatacenterNotAvailableError, errors.NotReadyForConsistentReadsError,
         error_decoder.NotExecutedError, error_decoder.ConnectionEndedError,
-        error_decoder.UndecidedError,
+        error_decoder.UndecidedError, errors.OutcomeUnknownError, error_decoder.NodeNotReadyError,
     )  # fmt: skip
     if isinstance(error, outages) or error.status in {408, 429, 502, 503, 504}:
         return True

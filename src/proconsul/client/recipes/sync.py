@@ -1,7 +1,11 @@
-"""Runs routines for `Client`, on the caller's thread and on background threads."""
+"""Runs routines for `Client`, on the caller's thread and on background threads.
+
+A forked child may unwind through its parent's blocks, as gunicorn's workers do. It then releases nothing.
+"""
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Generator, Iterable, Iterator
@@ -55,6 +59,7 @@ def in_background(
         with suppress(_StoppedError):
             run_routine(client, routine, stop)
 
+    process = os.getpid()
     threads = []
     try:
         for routine in routines:
@@ -63,9 +68,10 @@ def in_background(
             threads.append(thread)
         yield
     finally:
-        stop.set()
-        for thread in threads if join else ():
-            thread.join()
+        if os.getpid() == process:
+            stop.set()
+            for thread in threads if join else ():
+                thread.join()
 
 
 def changes(client: Client, watcher: Watcher[T]) -> Generator[T, None, None]:
@@ -78,21 +84,26 @@ def changes(client: Client, watcher: Watcher[T]) -> Generator[T, None, None]:
 @contextmanager
 def holding(client: Client, contender: Contender) -> Iterator[HeldLock]:
     """Holds a lock during the block. Raises `LockLostError` at its end if the lock was lost."""
+    process = os.getpid()
     try:
         held = run_routine(client, contender.acquire())
         with in_background(client, contender.guards(held)):
             yield held
     finally:
-        run_routine(client, contender.release())
-    held.check()
+        if os.getpid() == process:
+            run_routine(client, contender.release())
+    if os.getpid() == process:
+        held.check()
 
 
 @contextmanager
 def registered(client: Client, registrant: Registrant) -> Iterator[str]:
     """Keeps a service registered during the block, and yields its ID."""
+    process = os.getpid()
     try:
-        run_routine(client, registrant.register())
+        run_routine(client, registrant.start())
         with in_background(client, [registrant.keep_alive()], join=True):
             yield registrant.id
     finally:
-        run_routine(client, registrant.deregister())
+        if os.getpid() == process:
+            run_routine(client, registrant.deregister())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
 from typing import Any
@@ -26,6 +27,7 @@ class _Connection(httpcore.AsyncNetworkStream):
     def __init__(self) -> None:
         self._writer: asyncio.StreamWriter | None = None
         self._loop = asyncio.get_running_loop()
+        self._process = os.getpid()
 
     async def open(self, request: PreparedCall) -> None:
         settings = request.settings
@@ -97,6 +99,8 @@ class _Connection(httpcore.AsyncNetworkStream):
         return int(connected.fileno()) if connected else -1
 
     def close(self) -> None:
+        if self._process != os.getpid():
+            return  # A fork shares the loop's epoll set, from which this would remove the socket.
         writer, self._writer = self._writer, None
         if writer and not writer.is_closing() and not self._loop.is_closed():
             writer.transport.abort()

@@ -48,7 +48,8 @@ class PreparedCall:
         """The headers of the CONNECT request, if a proxy has to open a tunnel."""
         if self.proxy:
             self._address_proxy(self.proxy.authorization)
-        self.timeout_s = call.timeout_s or settings.timeout_s
+        limits = (call.timeout_s or settings.timeout_s, call.timeout_s_max)
+        self.timeout_s = min((limit for limit in limits if limit is not None), default=None)
         self.read_timeout_s = None
         if self.timeout_s is not None and not is_endless:
             self.read_timeout_s = self.timeout_s + call.wait_s * (1 + _WAIT_JITTER)

@@ -37,6 +37,8 @@ class KeepAlivePool(Generic[ConnectionT]):
         self._idle: deque[tuple[ConnectionT, int, float]] = deque()
         """Each connection with the ID of its process and the time of its last use."""
         self._busy: dict[ConnectionT, int] = {}
+        self._inherited: list[ConnectionT] = []
+        """The connections of a parent process. Their finalizers would act on its event loop."""
         self._is_closed = False
 
     def check_open(self) -> None:
@@ -53,8 +55,13 @@ class KeepAlivePool(Generic[ConnectionT]):
                 is_recent = time.monotonic() - used_at < IDLE_S_MAX
                 if process == os.getpid() and is_recent and _is_silent(connection.fileno()):
                     return connection
-                connection.close()
+                self._discard(connection, process)
         return None
+
+    def _discard(self, connection: ConnectionT, process: int) -> None:
+        connection.close()
+        if process != os.getpid():
+            self._inherited.append(connection)
 
     def begin(self, connection: ConnectionT) -> None:
         """Notes that a request is in flight, so that `close` interrupts it."""
@@ -79,7 +86,7 @@ class KeepAlivePool(Generic[ConnectionT]):
                 connection.interrupt()
         with suppress(IndexError):
             while True:
-                self._idle.pop()[0].close()
+                self._discard(*self._idle.pop()[:2])
 
 
 def _is_silent(descriptor: int) -> bool:
