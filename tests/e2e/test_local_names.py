@@ -75,10 +75,11 @@ def _check_taken_port(node: Node) -> None:
     node.run("proconsul intention create late api; (python3 -m http.server 81 &> other.log &)")
     node.until("ss -Hltn src :81", ":81")
     (port,) = re.findall(r"reaches api at 127.0.0.1:(\d+)", _add(node, "late"))
-    node.until(f"call api.from.late.mesh.consul:{port}", "served")
+    node.until(f"call 127.0.0.1:{port}", "served")
+    assert "from.late" not in node.run("cat own/hosts")
     node.run("ip address add fd00::1/128 dev lo")
     node.until(f"call '-g [fd00::1]:{port}'", "served")
-    node.until("(proconsul status -dir own || true)", "another program gets the calls")
+    node.until("(proconsul status -dir own || true)", "would get its calls")
 
 
 def _check_container(node: Node) -> None:
@@ -98,7 +99,7 @@ def _check_change_cuts_no_connection(node: Node) -> None:
     node.until("call shop.mesh.consul", "served shop.mesh.consul")
     address = node.run("awk '/ shop.mesh/ {print $1}' own/hosts")
     node.run(f"exec 7<>/dev/tcp/127.0.0.1/20002 8<>/dev/tcp/{address}/80")
-    _add(node, "job -upstream api,shop,job -tag new -upstream-bind 127.0.0.9", starts=False)
+    _add(node, "job -upstream api,shop,job:5000 -tag new -upstream-bind 127.0.0.9", starts=False)
     node.until("call 127.0.0.9:20002", "served")
     for descriptor in (7, 8):
         request = rf"printf 'GET / HTTP/1.0\r\n\r\n' >&{descriptor}; cat <&{descriptor}"

@@ -146,6 +146,8 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
 ) -> None:
     s1 = federation["s1"]
     path = federation["s1"].config / "service-web.json"
+    for name, port in (("api", 8080), ("db", 5432)):
+        assert s1.as_root(f"services add {name} -port {port}")
     assert "api at 127.0.0.1:20000" in s1.as_root("services add web -port 80 -upstream api").output
     changed = s1.as_root("services add web -port 81 -upstream db,api").output
     assert "db at 127.0.0.1:20001" in changed
@@ -204,7 +206,7 @@ def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
     for command in ("members", "catalog services", "catalog nodes"):
         assert "No token was given" in app.try_run(command, token="").output
 
-    s1.as_root("services add shop -port 80 -upstream apii,api")
+    s1.as_root("services add shop -port 80 -upstream apii:5000,api")
     shown = s1.as_root("status").output
     assert "apii is not registered" in shown
     assert "its calls are denied" in shown
@@ -229,7 +231,7 @@ def test_two_instances_share_a_token_until_the_last_is_removed(federation: Feder
     port = app.get("/v1/agent/service/api")["Port"]
     assert "its own -port" in app.as_root(f"services add api -id api-v2 -port {port}").output
     assert "lower-case" in app.as_root("services add api -id ../x -port 81").output
-    added = app.as_root("services add api -id api-v2 -port 81 -upstream db").output
+    added = app.as_root("services add api -id api-v2 -port 81 -upstream db.mesh.consul:80").output
     assert "-sidecar-for api-v2" in added
     assert "api-v2 reaches db at 127.0.0.1:20000" in added
     assert "an instance of api" in app.as_root("services add api-v2 -port 82").output

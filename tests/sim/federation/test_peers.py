@@ -125,11 +125,11 @@ def test_services_add_warns_of_a_mistyped_peer_without_a_token_that_reads_peerin
     app = federation.machine("dc1", "app", "client")
     federation.join(app, federation.invite("dc1", "-role client -service web"))
     add_peering(s1, "bank")
-    service = NodeService(id="api", service="api", peer_name="bank")
+    service = NodeService(id="api", service="api", port=80, peer_name="bank")
     imported = RegisterRequest(node="n", address="192.0.2.1", service=service, peer_name="bank")
     context = s1.agent.core.server.context
     s1.wait(context.apply(MessageType.REGISTER, imported, peer="bank"), unit="agent")
-    result = app.as_root("services add web -port 3000 -upstream api.bank.peer,api.bnak.peer")
+    result = app.as_root("services add web -port 3000 -upstream api.bank.peer,api.bnak.peer:5000")
     assert result
     assert result.output.count("there is no peering") == 1
     assert "Warning: there is no peering bnak" in result.output

@@ -36,9 +36,11 @@ def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
             else f"`proconsul intention create {source} {row.name}`{place}"
         )
         yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))}, after {condition}"
-        if endpoint := names.endpoint_of(row):
+        if problem := hosts_file.interception(row):
+            yield f"Warning: {problem}. See {machine.command('status')}"
+        elif endpoint := names.endpoint_of(row):
             yield f"By name, that is {endpoint}. Calls to it have the identity of {name}"
-    if machine.directory and service.upstreams:
+    if machine.directory and any(row.host_names for row in service.upstreams):
         path = hosts_file.path_of(machine.directory)
         yield f"With -dir, names resolve only once you add the lines of {path} to /etc/hosts"
 
@@ -48,10 +50,10 @@ def _containers(machine: Installed, service: Definition, bind: str) -> Iterator[
         if names.bind_of([row]) == bind:
             name = names.short_name(machine, row)
             port = row.port_at(bind)
-            yield (
-                f"A container reaches {row.label} at {host_port((bind, port))},"
-                f" or at {name}:{port} with --add-host {name}:{bind}"
+            by_name = (
+                f", or at {name}:{port} with --add-host {name}:{bind}" if row.host_names else ""
             )
+            yield f"A container reaches {row.label} at {host_port((bind, port))}{by_name}"
     if not ip_address(bind).is_loopback:
         yield (
             f"Warning: every container or machine that reaches {bind} can call these upstreams with"
@@ -68,7 +70,10 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     if not service.upstreams:
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
         if machine.is_in_branch():
-            yield f"Outside this branch, they need -upstream {service.name}.{machine.config.datacenter}"
+            name = f"{service.name}.{machine.config.datacenter}.mesh.consul"
+            yield f"Outside this branch, they need -upstream {name}:{service.name_port or service.port}"
+    if service.name_port not in (0, service.port):
+        yield f"For callers, the name of {service.name} has the port {service.name_port}"
     if service.external:
         security = "with TLS" if service.external.uses_tls else "and adds no TLS"
         yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"

@@ -27,6 +27,7 @@ from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.services import (
+    definition,
     hosts_file,
     lifecycle,
     sidecar,
@@ -59,11 +60,16 @@ _INSTANCE_FLAGS = {
     strings_flag(
         "upstream",
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
-        " NAME.mesh.consul:PORT sets only the port of its host name. May be repeated.",
+        " NAME.mesh.consul:PORT sets only the port of its host name. One of these ports is required for"
+        " a service that is in a branch, or is not registered yet. May be repeated.",
     ),
     string_flag(
         "upstream-bind",
         "A further IP address at which the upstreams listen, such as that of a container's bridge.",
+    ),
+    uint_flag(
+        "name-port",
+        "The port at which new callers reach NAME.mesh.consul. Default: the present one, or else -port.",
     ),
     *EXTERNAL_FLAGS,
     TIMEOUT_FLAG,
@@ -161,13 +167,16 @@ def names(parsed: Parsed) -> None:
         raise UsageError("This command takes no arguments")
     directory = directory_of(parsed)
     with machine_errors("Error restoring the names"):
-        checked_folder(directory)
+        added = definition.read_all(checked_folder(directory))
         calls = hosts_file.publish(directory)
     for name, call in sorted(calls.items()):
         out(
             f"{name}:{call.upstream.port_at(call.address)} ({call.address}) calls"
             f" {call.upstream.label} as {call.caller.name}, through the sidecar of {call.caller.id}"
         )
+    for upstream in (row for service in added for row in service.upstreams):
+        if problem := hosts_file.interception(upstream):
+            out(f"Warning: {problem}")
     if not calls:
         out("No upstream on this machine has a name")
 
@@ -188,6 +197,8 @@ def _request(parsed: Parsed) -> InstanceRequest:
         raise UsageError("-check must be a path without spaces, such as /health")
     if parsed["protocol"] not in ("", *PROTOCOLS):
         raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
+    if "name-port" in parsed.given and not 0 < parsed["name-port"] < 1 << 16:
+        raise UsageError("-name-port must be from 1 to 65535")
     if parsed[SHARED] and parsed[SEPARATE]:
         raise UsageError("Give either -shared or -separate")
     if (bind := _ip_address(parsed, "upstream-bind")) and not parsed["upstream"]:
@@ -201,6 +212,7 @@ def _request(parsed: Parsed) -> InstanceRequest:
         upstream_bind="" if bind in (LOOPBACK, "::1") else bind,
         tags=tuple(dict.fromkeys(parsed["tag"])),
         meta=_meta(parsed["meta"]),
+        name_port=parsed["name-port"],
         external=external_target(parsed),
         timeout_ms=timeout_ms(parsed),
         is_repair=not parsed.given.keys() & _INSTANCE_FLAGS,
@@ -242,7 +254,7 @@ def _meta(pairs: list[str]) -> dict[str, str]:
         if key in RESERVED_META:
             raise UsageError(f"-meta {key} is set by this command: choose another key")
         meta[key] = value
-    if problem := check_service_meta("", meta | MANAGED_BY):
+    if problem := check_service_meta("", meta | MANAGED_BY | {definition.NAME_PORT: ""}):
         raise UsageError(f"-meta is not valid: {problem}")
     return meta
 

@@ -404,6 +404,14 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def branches(self) -> ApiCall[list[str]]:
+        """Lists the datacenters that are branches.
+
+        Permissions: service:read on all services, node:read on all nodes.
+        """
+        return ApiCall("GET", "/v1/internal/federation/branches", returns="list[str]")
+
+    @operation
     def servers(self, *, dc: str | None = None) -> ApiCall[models.ServersReport]:
         """Reports on the servers of a datacenter.
 

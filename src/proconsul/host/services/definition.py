@@ -21,7 +21,9 @@ from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
 CHECK_INTERVAL = "5s"
-RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY})
+NAME_PORT = "name-port"
+"""The key in an instance's metadata that declares the port of the service's host name."""
+RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 _TIMEOUT = "local_request_timeout_ms"
 _HOST_NAMES = "local_names"
 
@@ -110,6 +112,8 @@ class Definition:
     """Set for a service on another host. It has the same `address` and `port`."""
     timeout_ms: int = 0
     """The time for a whole HTTP response of the application, or 0 for no limit."""
+    name_port: int = 0
+    """The port that new callers give to the service's host name, or 0 if the instance declares none."""
 
     @property
     def arguments(self) -> str:
@@ -128,13 +132,14 @@ class Definition:
 
     def document(self) -> Document:
         """Returns the content of the file, without the operator's edits."""
+        declared = {NAME_PORT: str(self.name_port)} if self.name_port else {}
         service = _without_empty(
             name=self.name,
             id=self.id if self.id != self.name else "",
             port=self.port,
             token=self.token,
             tags=list(self.tags),
-            meta={**self.meta, **self.markers},
+            meta={**self.meta, **self.markers, **declared},
             check=self._check() if self.port else None,
             connect={"sidecar_service": self._sidecar()},
         )
@@ -169,6 +174,12 @@ class Definition:
 
 def _without_empty(**fields: object) -> Document:
     return {key: value for key, value in fields.items() if value}
+
+
+def declared_port(meta: Mapping[str, str]) -> int:
+    """Returns the port that an instance's metadata declares for the host name, or 0 unless it is valid."""
+    text = meta.get(NAME_PORT, "")
+    return int(text) if re.fullmatch("[0-9]{1,5}", text) and int(text) < 1 << 16 else 0
 
 
 def encode(document: Document) -> str:
@@ -208,6 +219,7 @@ def parse(text: str) -> Definition | None:
             tags=tuple(service.get("tags") or ()),
             meta={key: value for key, value in service["meta"].items() if key not in RESERVED_META},
             sidecar_address=sidecar.get("address") or service.get("address", ""),
+            name_port=declared_port(service["meta"]),
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
     except (ValueError, LookupError, TypeError, AttributeError):

@@ -40,13 +40,28 @@ class NamedCall(NamedTuple):
         return names.address_of(self.upstream)
 
 
+def interception(upstream: DeclaredUpstream) -> Refusal | None:
+    """Returns why the names must not resolve, if another program has taken their port."""
+    address = names.address_of(upstream)
+    port = upstream.port_at(address)
+    is_own = port == upstream.port and upstream.address in ports.WILDCARDS
+    if not address or is_own or ports.is_bound((address, port)):
+        return None
+    if not ports.is_occupied((address, port)):
+        return None
+    return Refusal(
+        f"{upstream.label} has no name, because another program listens with the port {port} at all"
+        " addresses, and would get its calls"
+    )
+
+
 def path_of(directory: Path | None) -> Path:
     """Returns the system's file, or with `-dir` one in that directory, which no resolver reads."""
     return directory / "hosts" if directory else SYSTEM_FILE
 
 
 def named_calls(folder: Path, leaving_id: str = "") -> dict[str, NamedCall]:
-    """Returns the calls by host name.
+    """Returns the calls by host name, except for those that would reach another program.
 
     If instances of a service share a name, it leads to the newest one whose sidecar listens. The instance
     `leaving_id` comes after all others that listen.
@@ -65,7 +80,7 @@ def named_calls(folder: Path, leaving_id: str = "") -> dict[str, NamedCall]:
         NamedCall(service, upstream)
         for service in definition.read_all(folder)
         for upstream in service.upstreams
-        if names.address_of(upstream)
+        if names.address_of(upstream) and not interception(upstream)
     )
     return {
         name: call for call in sorted(calls, key=preference) for name in call.upstream.host_names
@@ -136,6 +151,8 @@ def _locked(directory: Path) -> Iterator[None]:
 
 def name_problem(directory: Path | None, upstream: DeclaredUpstream) -> Refusal | None:
     """Returns why the upstream's names or aliases fail although its port works, or None."""
+    if problem := interception(upstream):
+        return problem
     path = path_of(directory)
     lines = [line.partition("#")[0].split() for line in host.read(path).splitlines()]
     added = definition.read_all(config_directory(directory))

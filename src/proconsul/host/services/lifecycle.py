@@ -234,7 +234,8 @@ def _wait_for_names(machine: Installed, service: Definition, report: Progress) -
     _until(lambda: all(map(ports.is_bound, aliases)), NAMES_S)
     _publish_names(machine, report)
     for upstream in service.upstreams:
-        if problem := hosts_file.name_problem(machine.directory, upstream):
+        problem = hosts_file.name_problem(machine.directory, upstream)
+        if problem and not hosts_file.interception(upstream):  # The summary reports that.
             report(f"==> Warning: {problem}. See `proconsul status`")
 
 

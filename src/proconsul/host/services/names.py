@@ -6,27 +6,20 @@ The address selects the sidecar, and so the caller's identity. It also leaves th
 from __future__ import annotations
 
 import hashlib
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from itertools import count
-from statistics import multimode
+from itertools import count, product
 
-from proconsul.agent.tokens import AgentTokenKind
-from proconsul.client import ApiError, Client
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, edits, ports
+from proconsul.host.services import definition, edits, name_ports, ports
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
+from proconsul.util.refusal import Refusal
 
 NETWORK = ip_network("127.128.0.0/10")
-REQUEST_S = 3.0
-LOOKUP_S = 6.0
-"""After this time, no further datacenter is asked for an upstream's port."""
 
 
 def address_of(upstream: DeclaredUpstream) -> str:
@@ -56,14 +49,36 @@ def _in_domain(machine: Installed, prefix: str) -> str:
     return f"{prefix}.mesh.{machine.config.domain.strip('.')}".lower()
 
 
-def with_names(machine: Installed, service: Definition, bind: str, report: Progress) -> Definition:
+def with_names(
+    machine: Installed,
+    service: Definition,
+    bind: str,
+    report: Progress,
+    required: Collection[str] = (),
+) -> Definition:
     """Returns the service with the names and aliases of its upstreams. Existing ones are kept.
 
     The upstreams must have their ports. `bind` is a further IP address for all of them, or "".
-    Raises `CommandError` if a requested port is in use.
+    Raises `CommandError` if a requested port is in use, or if that of a label in `required` is unknown.
     """
     namer = _Namer(machine, service, report)
-    return replace(service, upstreams=tuple(namer.name(row, bind) for row in service.upstreams))
+    named = (
+        namer.name(row, namer.port_for(row, is_required=row.label in required), bind)
+        for row in service.upstreams
+    )
+    return replace(service, upstreams=tuple(named))
+
+
+def _pinned_ports(machine: Installed, added: Definition) -> dict[str, int]:
+    """Returns the ports that the names of an instance's upstreams have, by label."""
+    base = definition.read(edits.base_path(machine.folder, added.id))
+    unedited = {row.label: row.port for row in base.upstreams} if base else {}
+    pinned = {}
+    for row in added.upstreams:
+        if named := [port for host, port in row.aliases if host == address_of(row)]:
+            local = (row.port, unedited.get(row.label))
+            pinned[row.label] = next((port for port in named if port not in local), named[-1])
+    return pinned
 
 
 class _Namer:
@@ -75,15 +90,18 @@ class _Namer:
         self._report = report
         self._earlier: dict[str, DeclaredUpstream] = {}
         """This instance's present upstreams, by label."""
-        base = definition.read(edits.base_path(machine.folder, service.id))
-        self._generated_ports = {row.label: row.port for row in base.upstreams} if base else {}
-        """Their ports before the operator's edits."""
+        self._pinned: dict[str, int] = {}
+        """The ports of names, by label. A new instance takes over the short names, and so their ports."""
         self._owners: dict[str, str] = {}
         """The service that has each host name."""
         self._users: dict[Address, str] = {(service.address, service.port): service.id}
         """The purpose of each address that is taken, even if nothing listens there now."""
         for added in definition.read_all(machine.folder):
             self._users[added.address, added.port] = added.id
+            if added.id == service.id:
+                self._pinned |= _pinned_ports(machine, added)
+            elif added.name == service.name:
+                self._pinned = _pinned_ports(machine, added) | self._pinned
             for upstream in added.upstreams:
                 self._owners |= dict.fromkeys(upstream.host_names, added.name)
                 self._reserve(added, upstream)
@@ -94,31 +112,40 @@ class _Namer:
         purpose = f"the calls of {service.id} to {upstream.label}"
         self._users |= dict.fromkeys(upstream.aliases, purpose)
 
-    def name(self, upstream: DeclaredUpstream, bind: str) -> DeclaredUpstream:
-        earlier = self._earlier.get(upstream.label, replace(upstream, port=0))
-        address = address_of(earlier) or self._new_address(upstream)
-        own_port = upstream.name_port or self._kept_port(earlier) or self._look_up_port(upstream)
-        aliases = []
-        for host in filter(None, (address, bind)):
-            for port in dict.fromkeys(filter(None, (upstream.port, own_port))):
-                is_own = port == earlier.port and earlier.address in (host, *ports.WILDCARDS)
-                if (
-                    is_own
-                    or (host, port) in earlier.aliases
-                    or self._admits(upstream, (host, port))
-                ):
-                    aliases.append((host, port))
+    def port_for(self, upstream: DeclaredUpstream, *, is_required: bool) -> int:
+        """Returns the port of the upstream's name. If it is unknown, it raises or returns 0."""
+        own = self._service.name_port if upstream.label == self._service.name else 0
+        known = upstream.name_port or self._pinned.get(upstream.label) or own
+        is_required = is_required and upstream.label not in self._earlier
+        port = known or name_ports.of_upstream(self._machine, upstream, waits=is_required)
+        if not isinstance(port, Refusal):
+            return port
+        name = short_name(self._machine, upstream)
+        problem = f"The port of {name} is not known, because {port.reason}"
+        if is_required:
+            raise CommandError(
+                f"{problem}. Give it with -upstream {name}:PORT,"
+                f" or give a port at 127.0.0.1 with -upstream {upstream.label}:PORT"
+            )
+        self._report(f"==> {problem}. That name is written once you give -upstream {name}:PORT")
+        return 0
+
+    def name(self, upstream: DeclaredUpstream, name_port: int, bind: str) -> DeclaredUpstream:
+        """Returns the upstream with its aliases. It has names only if they can have `name_port`."""
+        address = address_of(self._earlier.get(upstream.label, upstream))
+        address = address or self._new_address(upstream)
+        if name_port and not self._admits(upstream, (address, name_port)):
+            name_port = 0
+        hosts = filter(None, (address if name_port else "", bind))
+        numbers = dict.fromkeys(filter(None, (upstream.port, name_port)))
         named = replace(
-            upstream, name_port=0, aliases=tuple(aliases), host_names=self._host_names(upstream)
+            upstream,
+            name_port=0,
+            aliases=tuple(row for row in product(hosts, numbers) if self._admits(upstream, row)),
+            host_names=self._host_names(upstream) if name_port else (),
         )
         self._reserve(self._service, named)
         return named
-
-    def _kept_port(self, earlier: DeclaredUpstream) -> int:
-        """Returns the service's own port that the name already has, or 0."""
-        plain = (earlier.port, self._generated_ports.get(earlier.label))
-        named = (port for host, port in earlier.aliases if host == address_of(earlier))
-        return next((port for port in named if port not in plain), 0)
 
     def _new_address(self, upstream: DeclaredUpstream) -> str:
         """Returns a free address. It is a hash of the call, so that a cached one is not soon reused."""
@@ -141,20 +168,13 @@ class _Namer:
         )
         return (own,)
 
-    def _look_up_port(self, upstream: DeclaredUpstream) -> int:
-        port = registered_port(self._machine.agent(AgentTokenKind.DNS, REQUEST_S), upstream)
-        if not port:
-            repair = self._machine.command(f"services add {self._service.arguments}")
-            self._report(
-                f"==> The own port of {upstream.label} is not known yet. For its name to have it, run"
-                f" {repair} once it is registered, or write"
-                f" -upstream {short_name(self._machine, upstream)}:PORT"
-            )
-        return port
-
     def _admits(self, upstream: DeclaredUpstream, alias: Address) -> bool:
         """Returns True if the address is free. Otherwise it warns, or raises for a required port."""
         host, port = alias
+        if earlier := self._earlier.get(upstream.label):
+            is_own = port == earlier.port and earlier.address in (host, *ports.WILDCARDS)
+            if is_own or alias in earlier.aliases:
+                return True
         first, last = self._machine.config.ports.sidecar_range
         if alias in self._users:
             reason = f"{host_port(alias)} is in use for {self._users[alias]}"
@@ -172,38 +192,13 @@ class _Namer:
         else:
             return True
         problem = f"{upstream.label} cannot have the port {port} here, because {reason}"
-        remedy = f"free that port, or choose one with -upstream {short_name(self._machine, upstream)}:PORT"
         if port in (upstream.port, upstream.name_port):
             raise CommandError(f"{problem}: choose another in -upstream")
-        self._report(f"==> Warning: {problem}. Call the port {upstream.port}, {remedy}")
+        name = short_name(self._machine, upstream)
+        if ip_address(host) in NETWORK:
+            problem += f". So the name {name} is not written"
+        self._report(
+            f"==> Warning: {problem}. Call the port {upstream.port}, free the port {port} and repeat"
+            f" this command, or choose one with -upstream {name}:PORT"
+        )
         return False
-
-
-def registered_port(client: Client, upstream: DeclaredUpstream) -> int:
-    """Returns the port of most of the nearest instances, the lowest in a tie, or 0 if none is found."""
-    deadline = time.monotonic() + LOOKUP_S
-    with suppress(ApiError):
-        for name, datacenter, peer in _places(client, upstream):
-            with suppress(ApiError):
-                entries = client.health.service(
-                    name, dc=datacenter or None, peer=peer or None, stale=True
-                )
-                found = [entry.service.port for entry in entries]
-                if usable := [port for port in found if 0 < port < 1 << 16]:
-                    return min(multimode(usable))
-            if time.monotonic() >= deadline:
-                break
-    return 0
-
-
-def _places(client: Client, upstream: DeclaredUpstream) -> Iterator[tuple[str, str, str]]:
-    """Yields (service, datacenter, peer) for the upstream itself, and then for where its calls lead."""
-    yield upstream.name, upstream.datacenter, upstream.peer
-    if upstream.peer:
-        return
-    chain = client.mesh.discovery_chain(upstream.name, compile_dc=upstream.datacenter or None).chain
-    targets = chain.targets.values() if chain else ()
-    for target in sorted(targets, key=lambda target: target.service != upstream.name):
-        yield target.service, "" if target.peer else target.datacenter, target.peer or ""
-    if not upstream.datacenter:  # The failover of a new service may not be in the chain yet.
-        yield from ((upstream.name, name, "") for name in client.catalog.datacenters())

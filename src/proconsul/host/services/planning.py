@@ -12,7 +12,7 @@ from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, edits, external, names, ports, sidecar
+from proconsul.host.services import definition, edits, external, name_ports, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
 from proconsul.host.services.service_options import check_timeout
 from proconsul.mesh.envoy.external_target import ExternalTarget
@@ -43,6 +43,8 @@ class InstanceRequest:
     """The time for a whole HTTP response. 0 and None are no limit."""
     is_repair: bool = False
     """True keeps the settings above for an instance that exists."""
+    name_port: int = 0
+    """Replaces the port of the service's host name, unless it is 0."""
     protocol: str = ""
     choice: str = ""
     """`SHARED`, `SEPARATE` or empty. Like the protocol, it holds for all instances of the service."""
@@ -57,7 +59,7 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     service_id = request.id or request.name
     old = _earlier_definition(machine, request.name, service_id)
     if old and request.is_repair:
-        return _repaired(machine, old, report)
+        return _with_name_port(machine, _repaired(machine, old, report), request, report)
     if not (old or request.id or request.port or request.external):
         refuse_name_of_instances(machine, request.name)
     wanted = _requested(request, old)
@@ -82,7 +84,9 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
         )
     first, last = machine.config.ports.sidecar_range
     service = ports.with_ports(wanted, old, ports.ports_of(others.values()), range(first, last + 1))
-    service = names.with_names(machine, service, request.upstream_bind, report)
+    service = _with_name_port(machine, service, request, report)
+    without_port = {row.label for row in request.upstreams if not row.port}
+    service = names.with_names(machine, service, request.upstream_bind, report, without_port)
     if overridden := list(_overridden(request, service, effective(machine, service))):
         conflicts = [f"The file overrides {flag}" for flag in overridden]
         raise edits.conflict_error(definition.path_of(machine.folder, service_id), conflicts)
@@ -94,6 +98,19 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
 def effective(machine: Installed, service: Definition) -> Definition:
     """Returns a planned instance with the operator's edits. Raises `CommandError` for a conflict."""
     return definition.parse(edits.with_edits(machine.folder, service)) or service
+
+
+def _with_name_port(
+    machine: Installed, service: Definition, request: InstanceRequest, report: Progress
+) -> Definition:
+    if request.name_port and not service.port:
+        raise UsageError("-name-port needs -port, because a program that only calls has no name")
+    port = name_ports.of_instance(machine, service, request.choice, request.name_port, report)
+    service = replace(service, name_port=port)
+    if request.name_port and effective(machine, service).name_port != port:
+        path = definition.path_of(machine.folder, service.id)
+        raise edits.conflict_error(path, [f"The file overrides -name-port {port}"])
+    return service
 
 
 def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
@@ -123,7 +140,7 @@ def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
 
 
 def _repaired(machine: Installed, old: Definition, report: Progress) -> Definition:
-    """Returns what the last flags generate. Upstreams get the names and own ports that they lack."""
+    """Returns what the last flags generate. Upstreams get the names that they lack."""
     base = definition.parse(edits.base_of(machine.folder, old)) or old
     present = {upstream.label: upstream for upstream in old.upstreams}
     service = replace(

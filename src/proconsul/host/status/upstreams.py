@@ -19,7 +19,7 @@ from proconsul.domain.federation.remedies import at_centre, investigate
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services import names, sidecar
-from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.host.services.definition import DeclaredUpstream, Definition, declared_port
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
@@ -53,15 +53,16 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             else:
                 summary = address + _reservation(route)
                 if port := _missing_port(upstream, route):
-                    summary += f". The name lacks the port {port}: repeat `services add`"
+                    summary += f". The name lacks the port {port}: give it in -upstream"
                 yield StatusRow(subject, summary)
 
 
 def _missing_port(upstream: DeclaredUpstream, route: ObservedUpstream) -> int:
-    """Returns the service's own port if its name has none, as when the caller was added first, or else 0."""
+    """Returns the service's own port if its name has none, as release 0.2.0 allowed, or else 0."""
     if not upstream.host_names or upstream.port_at(names.address_of(upstream)) != upstream.port:
         return 0
-    ports = [row.service.port for target in route.targets for row in target.instances]
+    instances = [row.service for target in route.targets for row in target.instances]
+    ports = [declared_port(instance.meta) or instance.port for instance in instances]
     return 0 if upstream.port in ports else min(multimode(filter(None, ports)), default=0)
 
 

@@ -39,11 +39,16 @@ class Site:
         self.machine.config.ports.sidecar_range = (21000, 21255)
         self.machine.config.ports.http = 8500
         client = self.machine.agent()
+        self.machine.config.datacenter = "dc1"
+        client.using = lambda **_: client
+        client.config.get = lambda *_: None
         client.agent.services = dict
         client.catalog.datacenters = list
         client.mesh.discovery_chain().chain = None
-        client.health.service = lambda *_, **__: [
-            SimpleNamespace(service=SimpleNamespace(port=port)) for port in self.db_ports
+        client.health.service = lambda name, **_: [
+            SimpleNamespace(service=SimpleNamespace(port=port, meta={}))
+            for port in self.db_ports
+            if name in ("db", "api")
         ]
 
     def listeners(self, port: int) -> list[Listener]:
@@ -68,6 +73,7 @@ class Site:
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     site = Site(tmp_path)
     site.hosts.write_bytes(FOREIGN)
+    monkeypatch.setattr("proconsul.host.services.name_ports.APPEAR_S", 0)
     monkeypatch.setattr(ports, "listeners", site.listeners)
     monkeypatch.setattr(lifecycle, "_install", lambda *given: lifecycle._register(*given[:2]))
     monkeypatch.setattr(lifecycle, "drain_for_removal", site.machine.drain)
@@ -104,26 +110,50 @@ def test_a_deployment_moves_the_name_between_running_sidecars(
 
 
 def test_the_port_is_learnt_once_and_changes_only_on_request(site: Site) -> None:
-    site.db_ports = [0]
-    first = site.add("web")
-    assert names.endpoint_of(first) == "db.mesh.consul:20000"
-    site.db_ports = [1, 81, 81, 80, 80]
-    learnt = site.add("web", is_repair=True)
+    site.db_ports = [80, 0, 80]
+    learnt = site.add("web")
     assert names.endpoint_of(learnt) == "db.mesh.consul:80"
-    assert set(first.aliases) < set(learnt.aliases)
     site.db_ports = [81]
     site.start(learnt)
     assert site.add("web") == learnt
+    assert names.endpoint_of(site.add("web", id="v2")) == "db.mesh.consul:80"
     assert names.endpoint_of(site.add("web", "db.mesh.consul:443")) == "db.mesh.consul:443"
 
 
-@pytest.mark.parametrize(("host", "port"), [("0.0.0.0", 20000), ("::", 20000), ("127.0.0.1", 5432)])
-def test_a_name_avoids_a_port_whose_calls_another_program_would_get(
-    site: Site, host: str, port: int
+@pytest.mark.parametrize("registered", [[], [0], [80, 80, 81]])
+def test_an_unknown_port_is_required(site: Site, registered: list[int]) -> None:
+    site.db_ports = registered
+    with pytest.raises(CommandError, match=r"Give it with -upstream db\.mesh\.consul:PORT"):
+        site.add("web")
+    assert not definition.read_all(site.machine.folder)
+    assert site.add("web", "db:5000") == site.add("web", is_repair=True)
+    assert site.hosts.read_bytes() == FOREIGN
+    site.db_ports = [80]
+    assert names.endpoint_of(site.add("web", is_repair=True)) == "db.mesh.consul:80"
+
+
+def test_a_name_that_has_only_the_local_port_keeps_it(site: Site) -> None:
+    site.start(site.add("web", "db.mesh.consul:20000"))
+    assert names.endpoint_of(site.add("web", is_repair=True)) == "db.mesh.consul:20000"
+    assert names.endpoint_of(site.add("web", "db:7000")) == "db.mesh.consul:20000"
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "::"])
+def test_no_name_is_written_while_a_local_program_would_get_its_calls(
+    site: Site, host: str
 ) -> None:
-    site.sockets.add((host, 5432))
-    assert names.endpoint_of(site.add("web")) == f"db.mesh.consul:{port}"
-    assert bool(site.messages) == (port != 5432)
+    site.sockets = {(host, 5432)}
+    with pytest.raises(CommandError, match="at all addresses"):
+        site.add("web", "db.mesh.consul:5432")
+    assert not site.add("web").aliases
+    assert "db.mesh.consul is not written" in site.messages[-1]
+    assert site.hosts.read_bytes() == FOREIGN
+    site.sockets = {("127.0.0.1", 5432)}
+    named = site.add("web", is_repair=True)
+    assert site.resolve()
+    site.sockets = {(host, 5432)}  # After a reboot, it has started before the sidecar.
+    assert site.add("web", is_repair=True) == named
+    assert site.hosts.read_bytes() == FOREIGN
 
 
 def test_two_callers_never_share_a_port_of_a_bridge(site: Site) -> None:
@@ -161,6 +191,7 @@ def test_a_broken_name_is_noticed(site: Site) -> None:
     assert "does not listen" in problem()
     site.sockets.add(("0.0.0.0", 5432))
     assert "another program" in problem()
+    site.sockets.remove(("0.0.0.0", 5432))
     site.hosts.write_text("10.0.0.1 db.mesh.consul")
     assert "another address" in problem()
     site.hosts.write_text("10.0.0.1 rewritten")
@@ -203,7 +234,7 @@ def test_a_name_keeps_its_port_if_the_other_port_is_edited(site: Site) -> None:
 
 def test_the_catalog_cannot_give_a_name_the_port_of_the_agent(site: Site) -> None:
     site.db_ports = [8500]
-    assert names.endpoint_of(site.add("web")) == "db.mesh.consul:20000"
+    assert not site.add("web").aliases
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "0.0.0.0", "172.18.0.1"])

@@ -5,11 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from msgspec import UNSET, DecodeError, json
-from msgspec.structs import replace
-
-from proconsul.domain.base import prepared
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
@@ -82,6 +79,17 @@ async def links(api: HttpApi, req: ApiRequest) -> Response:
     with _decoding():
         report = json.decode(response.document, type=prepared(ProbeReport))
     return api.json(req, replace(report, status=with_severities(report.status)))
+
+
+async def branches(api: HttpApi, req: ApiRequest) -> Response:
+    """Lists the branches. Unlike the links, this needs no other datacenter."""
+    authorizer = await api.agent.access.authorizer(api.token(req))
+    if not (authorizer.reads_all("service") and authorizer.reads_all("node")):
+        raise PermissionDeniedError("the token must read all nodes and services")
+    if not api.config.agent_ca.enabled:
+        return api.json(req, [])
+    known = await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())
+    return api.json(req, sorted(known.roles.branches))
 
 
 async def peering_status(api: HttpApi, req: ApiRequest) -> Response:

@@ -86,6 +86,15 @@ OPERATIONS = (
         returns=Deferred("proconsul.federation.status.reports", "ProbeReport"),
     ),
     ApiOperation(
+        id="federation.branches",
+        route="GET /v1/internal/federation/branches",
+        handler=probes.branches,
+        cost=Cost.POINT,
+        description="Lists the datacenters that are [branches](../how-to/branches.md).",
+        needs=["service:read on all services", "node:read on all nodes"],
+        returns=list[str],
+    ),
+    ApiOperation(
         id="federation.servers",
         route="GET /v1/internal/federation/servers",
         handler=probes.servers,
