@@ -1,0 +1,1 @@
+"""The programs around real libraries that `soak_real_programs.py` runs."""
