@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from proconsul.domain.errors import PermissionDeniedError
+from msgspec import UNSET, DecodeError, json
+from msgspec.structs import replace
+
+from proconsul.domain.base import prepared
+from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.states import ServerReportRequest
 from proconsul.domain.options import DCSpecificRequest
