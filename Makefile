@@ -67,7 +67,7 @@ check: setup
 
 # Each shard is one process. Under xdist, every process would import all tests and build the same simulated federations
 SHARD_federations := tests/sim/federation
-SHARD_servers := $(addprefix tests/unit/,server federation enrolment raft rpc peering)
+SHARD_servers := $(addprefix tests/unit/,server federation enrolment raft rpc peering mesh)
 SHARD_others := $(addprefix --ignore=,$(SHARD_federations) $(SHARD_servers))
 SHARDS := $(addprefix test-shard-,federations servers others)
 .PHONY: $(SHARDS)

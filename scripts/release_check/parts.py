@@ -44,7 +44,8 @@ def all_parts() -> list[Part]:
 
 
 def _test_all() -> Iterator[Part]:
-    yield Part("test/quick", "test")
+    for shard in ("federations", "servers", "others"):
+        yield Part(f"test/quick-{shard}", f"test-shard-{shard}")
     yield Part("test/lint", "lint PROCONSUL_REQUIRE_PEERS=1")
     yield Part("test/slow", "peers test-slow-units")
     yield Part("test/simulations", "peers test-slow-simulations")

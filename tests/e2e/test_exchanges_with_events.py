@@ -84,13 +84,12 @@ def test_the_sidecar_closes_an_idle_connection_before_the_application_does(
             assert application.recv(1) == b""
 
 
-def test_slow_readers_do_not_hold_up_other_streams_of_their_connection(topology: Topology) -> None:
-    async def run() -> str:
-        ends = Ends(topology)
-        fast = Exchange(EDGE, "gRPC", "GET", size="20 MB")
-        async with ends.serving():
-            slow = [ends.run(fast._replace(reader="slow"), EDGE, 20) for _ in range(8)]
-            records = await asyncio.gather(*slow, ends.run(fast, EDGE, 20))
-        return records[-1].response.body
-
-    assert asyncio.run(run()) == summary_of(20_000_000)
+async def test_slow_readers_do_not_hold_up_other_streams_of_their_connection(
+    topology: Topology,
+) -> None:
+    ends = Ends(topology)
+    fast = Exchange(EDGE, "gRPC", "GET", size="20 MB")
+    async with ends.serving():
+        slow = [ends.run(fast._replace(reader="slow"), EDGE, 20) for _ in range(8)]
+        records = await asyncio.gather(*slow, ends.run(fast, EDGE, 20))
+    assert records[-1].response.body == summary_of(20_000_000)

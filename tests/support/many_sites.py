@@ -14,6 +14,7 @@ from typing import Any
 from unittest import mock
 
 from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.causes import handshakes, routes
 from proconsul.domain.federation.gateway_banner import RELAY_PREFIX, Banner
 from proconsul.domain.federation.history import LastKnown
@@ -105,7 +106,7 @@ class ManySites:
             publishing_error="",
             listed=(),
             beliefs=lambda: reports.Beliefs(here, "s1", HUB),
-            send=None,
+            send=self._inspect,
             is_quiet=True,
             topology=self.topology,
             runs_consul=lambda _: False,
@@ -119,6 +120,10 @@ class ManySites:
 
     def client(self, here: str = HUB) -> ProbeClient:
         return ProbeClient(partial(self._rpc, here), "", here)
+
+    async def _inspect(self, to: Destination, *_: object) -> bytes:
+        beliefs = reports.Beliefs(to.datacenter, "s1", HUB)
+        return encode(encoded(reports.Inspection(beliefs, is_leader=True, findings=())))
 
     def _last_seen(self) -> dict[str, float]:
         return {name: wall() - 600 * n**2 for n, name in enumerate(sorted(self.off), 1)}

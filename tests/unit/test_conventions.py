@@ -16,7 +16,9 @@ TESTS = Path(__file__).parents[1]
 OWN_LOOPS = {
     "application.py": "it is a program",
     "blocking.py": "synchronous helpers share it",
+    "comparison.py": "synchronous fixtures run the exchanges",
     "console_many_sites.py": "browser tests are synchronous, and the matrix needs virtual time",
+    "forking_client.py": "it is a program",
     "hostile_peer.py": "each history has its own virtual clock, also beside real Consul",
     "migration_load.py": "the load runs in a thread",
     "rpc_capture.py": "it is a program",
