@@ -39,6 +39,7 @@ def _files_with(pattern: str) -> set[str]:
     return {path.name for path, code in _code().items() if re.search(pattern, code)}
 
 
+@pytest.mark.slow
 def test_only_the_plugin_starts_event_loops() -> None:
     found = _files_with(r"(asyncio|uvloop)\.(run|Runner)\b|\.run_until_complete")
     assert not found - OWN_LOOPS.keys(), "make the test an `async def`"
@@ -50,6 +51,7 @@ def test_only_helpers_block_on_a_coroutine() -> None:
     assert not found, "make the test an `async def`, and await the call"
 
 
+@pytest.mark.slow
 def test_names_use_standard_terms() -> None:
     in_test_names = r"def test\w*_(rights|patience|mends?|vetting|whoever|under_way)[_(]"
     variables = r" (may|it|rights|patience)( = |: )"

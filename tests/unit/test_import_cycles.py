@@ -22,6 +22,7 @@ def test_modules_form_no_cycle(imports: dict[str, set[str]]) -> None:
     TopologicalSorter(imports).prepare()
 
 
+@pytest.mark.slow
 def test_the_subpackages_and_modules_of_a_package_form_no_cycle(
     imports: dict[str, set[str]],
 ) -> None:

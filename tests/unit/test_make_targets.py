@@ -46,6 +46,7 @@ def runs(goal: str, folder: str, marks: set[str]) -> int:
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", sorted(FOLDERS - {"current", "kubernetes"}))
 def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
     for chosen in itertools.product((False, True), repeat=len(MARKS)):

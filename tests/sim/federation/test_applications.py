@@ -166,6 +166,7 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     assert s1.get("/v1/agent/service/web")["Tags"] == ["mine", "flag"]
 
 
+@pytest.mark.slow
 def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) -> None:
     s1 = federation["s1"]
     app = federation["app"]
@@ -244,6 +245,7 @@ def test_two_instances_share_a_token_until_the_last_is_removed(federation: Feder
     assert not old.is_accepted_by(federation["s1"])
 
 
+@pytest.mark.slow
 def test_a_timeout_reaches_the_sidecar_of_an_http_service(federation: Federation) -> None:
     app = federation["app"]
 

@@ -73,6 +73,7 @@ def test_stale_reads_dns_views_and_proxies_use_the_replica(federation: Federatio
     assert {row.node for row in server_of(s1).ready_servers() if row.offers_reads} == {"r1"}
 
 
+@pytest.mark.slow
 @starts_from(with_replica)
 def test_a_replica_is_shown_as_one_and_cannot_lead(federation: Federation) -> None:
     s1, r1, _ = federation.of("dc1")

@@ -39,6 +39,7 @@ async def matrix_of(sites: ManySites, here: str = HUB) -> Matrix:
         return (await LiveMatrix(sites.client(here), scope.spawn, wall).get(0, 0))[1]
 
 
+@pytest.mark.slow
 async def test_a_hundred_dead_sites_neither_delay_nor_fail_the_other_hundred() -> None:
     sites = ManySites(200)
     sites.off = set(sites.names[1::2])

@@ -324,6 +324,7 @@ def _router(to: str) -> Any:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "entries",
     [

@@ -58,6 +58,7 @@ async def test_250_waiting_requests_count_as_one_connection_and_the_next_is_refu
         assert world.requests[0].peer[0] == "127.0.0.1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 16_385, 3 << 20])
 @pytest.mark.parametrize("is_declared", [True, False])
 async def test_bodies_arrive_whole_in_both_directions(
