@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +71,9 @@ def check(kind: str, status: str) -> dict[str, str]:
 @pytest.fixture
 def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     """It also responds as the Envoy of `api`, which has a second instance."""
+    import_module(
+        "proconsul.cli.machine.drain"
+    )  # Its help would otherwise keep the patched address.
     monkeypatch.delenv("MAINPID", raising=False)
     with fake_agent(monkeypatch) as agent:
         monkeypatch.setattr(maintenance, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
