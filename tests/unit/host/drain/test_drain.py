@@ -71,9 +71,8 @@ def check(kind: str, status: str) -> dict[str, str]:
 @pytest.fixture
 def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     """It also responds as the Envoy of `api`, which has a second instance."""
-    import_module(
-        "proconsul.cli.machine.drain"
-    )  # Its help would otherwise keep the patched address.
+    # If this module were imported later, its help would keep the patched address.
+    import_module("proconsul.cli.machine.drain")
     monkeypatch.delenv("MAINPID", raising=False)
     with fake_agent(monkeypatch) as agent:
         monkeypatch.setattr(maintenance, "USUAL_ADMIN", os.environ["CONSUL_HTTP_ADDR"])
