@@ -10,7 +10,7 @@ from proconsul.util.goduration import parse_duration_ns
 
 TIMEOUT_FLAG = string_flag(
     "timeout",
-    "The time for a whole HTTP response, as 30s or 10m, or none. By default there is no limit.",
+    "The time limit for a whole HTTP response, such as 30s, or none. By default there is no limit.",
 )
 _HOURS_MAX = 500
 """Proxies take milliseconds in 31 bits."""
