@@ -65,6 +65,8 @@ def _evaluate(response: HTTPResponse, route: SiteRoute) -> Refusal | None:
         return Refusal(f"responds with {status} to a request without a JWT")
     if status < HTTPStatus.BAD_REQUEST:
         return None
+    if status == HTTPStatus.GATEWAY_TIMEOUT and route.timeout_ms:
+        return Refusal(f"responds with {status}, so the service may need a longer -timeout")
     body = response.read(_BODY_BYTES_MAX)
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR or body == _DENIED:
         return Refusal(f"responds with {status} {printable(body.decode(errors='replace'))}".strip())

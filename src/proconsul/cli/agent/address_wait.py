@@ -20,7 +20,7 @@ _LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 POLL_S = 1.0
 POLLS_PER_REPORT = 60
 BOOT_POLLS = 30
-"""After these, systemd is told to go on, since the boot must not wait for the network without a limit."""
+"""After this many polls, the agent reports readiness to systemd, so that it does not block the boot."""
 
 
 def load_with_addresses(argv: Sequence[str], report: Callable[[str], None]) -> Loaded | None:

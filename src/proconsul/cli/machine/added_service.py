@@ -70,7 +70,8 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     if not service.upstreams:
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
         if machine.is_in_branch():
-            name = f"{service.name}.{machine.config.datacenter}.mesh.consul"
+            upstream = definition.DeclaredUpstream(service.name, machine.config.datacenter, 0)
+            name = names.short_name(machine, upstream)
             yield f"Outside this branch, they need -upstream {name}:{service.name_port or service.port}"
     if service.name_port not in (0, service.port):
         yield f"For callers, the name of {service.name} has the port {service.name_port}"

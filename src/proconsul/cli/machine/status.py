@@ -43,7 +43,8 @@ def show(parsed: Parsed) -> int:
             machine = Installed.load(directory)
         except ConfigError as error:
             with error_prefix(
-                "The agent cannot start, or waits for an address. If that is gone, run `proconsul setup`",
+                "The agent cannot start, or waits for an address. If its address has changed,"
+                " run `proconsul setup`",
                 ConfigError,
             ):
                 machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE, SOCKETS_FILE)

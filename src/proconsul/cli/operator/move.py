@@ -28,17 +28,20 @@ def run(parsed: Parsed) -> None:
     given = {name for name in ("from", "to", "request", "receipt") if parsed[name]}
     forms = {"from", "to"}, {"to"}, {"from", "request"}, {"to", "receipt"}
     if parsed.args or given not in forms:
-        raise UsageError("Give -from and -to, only -to, -from and -request, or -to and -receipt")
+        raise UsageError(
+            "Give -from and -to. If the copy is on another machine, begin there with only -to, and run"
+            " the command that it prints"
+        )
     source = Path(parsed["from"])
     copy = Path(parsed["to"])
     with machine_errors("Error moving the vote"):
         if "request" in given:
             receipt = moving.release_vote(source, parsed["request"])
-            out(f"==> {source} is retired. On the new machine, run:")
+            out(f"==> {source} is retired. On the new machine, run this with the copy's path:")
             out(f"    proconsul operator raft move -to=DIRECTORY -receipt={receipt}")
         elif given == {"to"}:
             request = moving.request_vote(copy)
-            out("==> Nothing was changed yet. On the old machine, run:")
+            out("==> Nothing was changed yet. On the old machine, run this with its data_dir:")
             out(f"    proconsul operator raft move -from=DIRECTORY -request={request}")
         else:
             receipt = parsed["receipt"] or moving.release_vote(source, moving.request_vote(copy))

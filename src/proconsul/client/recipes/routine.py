@@ -17,7 +17,7 @@ Routine = Generator[ApiCall[Any] | float, Any, T]
 
 FIRST_RETRY_S = 0.25
 TIMEOUT_S_MIN = 5.0
-"""A recipe allows a slow agent this long, even if its own time is shorter."""
+"""The shortest timeout of a recipe's request, even if the TTL or the time until the deadline is shorter."""
 
 
 def result_of(call: ApiCall[T]) -> Routine[T]:

@@ -140,9 +140,8 @@ def _server(
 
 
 def _state(health: ServerHealth | None, problem: FindingRow | None) -> State:
-    if (
-        problem and Freshness.after(problem) is Freshness.UNREACHABLE
-    ):  # but the leader may still reach it
+    if problem and Freshness.after(problem) is Freshness.UNREACHABLE:
+        # The leader may still reach it.
         return State.DEGRADED if health and health.healthy else State.FAILS
     if health is None:
         return State.UNKNOWN if problem else State.WORKS

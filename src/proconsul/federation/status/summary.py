@@ -136,9 +136,8 @@ def _of_members(
 
 
 def _of_replication(report: FederationStatus) -> Iterator[Finding]:
-    for problem, kinds in (
-        report.replication.kinds_by_problem().items() if report.replication else ()
-    ):
+    kinds_by_problem = report.replication.kinds_by_problem() if report.replication else {}
+    for problem, kinds in kinds_by_problem.items():
         yield replication.FAILS.found(
             out_of_sync(kinds, report.datacenter, problem.reason),
             datacenter=report.datacenter,

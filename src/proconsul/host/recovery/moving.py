@@ -2,7 +2,7 @@
 
 The copy makes a request, which names its content and its inodes. The source retires durably before it returns
 the receipt, and for one request only. So at most one directory is intact, wherever the steps are interrupted.
-The codes prevent mistakes and are no secrets. All functions block, and raise `CommandError`, `ConfigError`
+The codes prevent mistakes and are not secret. All functions block, and raise `CommandError`, `ConfigError`
 and `OSError`.
 """
 
@@ -89,7 +89,10 @@ def _check_usable(directory: Path, record: disk.DiskRecord) -> None:
 def _request_of(directory: Path, record: disk.DiskRecord) -> str:
     _check_usable(directory, record)
     if record.inode == disk.log_inode(directory):
-        raise CommandError(f"{directory.parent} has the vote already")
+        raise CommandError(
+            f"{directory.parent} has the vote already. Either its move is complete, or it is a server's"
+            " original directory, and -to must name the copy instead"
+        )
     return _request(_code(disk.identity(directory)), directory, record)
 
 

@@ -27,7 +27,7 @@ APPEAR_S = 5.0
 POLL_S = 1.0
 REQUEST_S = 3.0
 LOOKUP_S = 6.0
-"""After this time, no further datacenter is asked."""
+"""After this time, no further datacenter is queried."""
 
 
 class _Place(NamedTuple):

@@ -49,6 +49,15 @@ def _in_domain(machine: Installed, prefix: str) -> str:
     return f"{prefix}.mesh.{machine.config.domain.strip('.')}".lower()
 
 
+def reservation(machine: Installed, port: int) -> Refusal | None:
+    """Returns why no name on this machine can have the port, even if nothing listens there."""
+    first, last = machine.config.ports.sidecar_range
+    if port == machine.config.ports.http:
+        # Commands send no token to a port at which another user listens.
+        return Refusal("that port is the agent's own")
+    return Refusal("that port is reserved for sidecars") if first <= port <= last else None
+
+
 def with_names(
     machine: Installed,
     service: Definition,
@@ -175,14 +184,12 @@ class _Namer:
             is_own = port == earlier.port and earlier.address in (host, *ports.WILDCARDS)
             if is_own or alias in earlier.aliases:
                 return True
-        first, last = self._machine.config.ports.sidecar_range
+        # The upstream's own local port may be in the range for sidecars.
+        is_exempt = port == upstream.port and port != self._machine.config.ports.http
         if alias in self._users:
             reason = f"{host_port(alias)} is in use for {self._users[alias]}"
-        elif port != upstream.port and first <= port <= last:
-            reason = "that port is reserved for sidecars"
-        elif port == self._machine.config.ports.http:
-            # Commands send no token to a port at which another user listens.
-            reason = "that port is the agent's own"
+        elif not is_exempt and (reserved := reservation(self._machine, port)):
+            reason = reserved.reason
         elif ports.is_bound(alias) and ip_address(host) in NETWORK:
             return True  # Envoy still drains this call's earlier listener.
         elif ports.is_occupied(alias):
@@ -198,7 +205,7 @@ class _Namer:
         if ip_address(host) in NETWORK:
             problem += f". So the name {name} is not written"
         self._report(
-            f"==> Warning: {problem}. Call the port {upstream.port}, free the port {port} and repeat"
-            f" this command, or choose one with -upstream {name}:PORT"
+            f"==> Warning: {problem}. Calls to the port {upstream.port} still work. Either free the"
+            f" port {port} and repeat this command, or choose another with -upstream {name}:PORT"
         )
         return False

@@ -90,7 +90,7 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     if overridden := list(_overridden(request, service, effective(machine, service))):
         conflicts = [f"The file overrides {flag}" for flag in overridden]
         raise edits.conflict_error(definition.path_of(machine.folder, service_id), conflicts)
-    if old and (dropped := " ".join(_dropped(old, effective(machine, service)))):
+    if old and (dropped := " ".join(_dropped(request, old, effective(machine, service)))):
         report(f"==> Warning: {service_id} loses the options that you did not repeat: {dropped}")
     return service
 
@@ -110,6 +110,11 @@ def _with_name_port(
     if request.name_port and effective(machine, service).name_port != port:
         path = definition.path_of(machine.folder, service.id)
         raise edits.conflict_error(path, [f"The file overrides -name-port {port}"])
+    if request.name_port and (problem := names.reservation(machine, port)):
+        report(
+            f"==> Warning: callers with this machine's settings get no name with the port {port},"
+            f" because {problem}. Choose another -name-port"
+        )
     return service
 
 
@@ -173,7 +178,7 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
             yield f"-upstream {row.label}"
 
 
-def _dropped(old: Definition, new: Definition) -> Iterator[str]:
+def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iterator[str]:
     """Yields the earlier flags whose absence can break calls."""
     labels = {row.label for row in new.upstreams}
     yield from (f"-upstream {row.label}" for row in old.upstreams if row.label not in labels)
@@ -183,7 +188,7 @@ def _dropped(old: Definition, new: Definition) -> Iterator[str]:
         yield f"-address {old.address}"
     if old.check_path and not new.check_path:
         yield f"-check {old.check_path}"
-    if old.timeout_ms and not new.timeout_ms:
+    if old.timeout_ms and not new.timeout_ms and request.timeout_ms is None:
         yield f"-timeout {format_duration(old.timeout_ms / 1000)}"
     if old.external and new.external and old.external.uses_tls and not new.external.uses_tls:
         yield "-tls"

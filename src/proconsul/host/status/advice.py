@@ -111,7 +111,7 @@ def _adapt(machine: LocalMachine, step: Step) -> Step:
     if not argv or step.nodes != (machine.node,) or step.datacenter != machine.datacenter:
         return step
     if argv[0] in _WITHOUT_UNITS and not machine.has_units:
-        return replace(step, action=Action.INVESTIGATE, note=_WITHOUT_UNITS[argv[0]])
+        return replace(step, action=Action.INVESTIGATE, argv=(), note=_WITHOUT_UNITS[argv[0]])
     match argv:
         case ("proconsul", "services", "add", name, *_, "-id", instance) if instance == name:
             argv = argv[:-2]

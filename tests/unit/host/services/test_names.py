@@ -289,3 +289,21 @@ def test_a_change_names_the_options_that_it_drops(site: Site) -> None:
     site.add("web", "api", port=80, tags=("blue",))
     dropped = "-upstream db -upstream-bind 172.18.0.1 -address 172.18.0.2 -check /up"
     assert site.messages[0].endswith(f"did not repeat: {dropped}")
+
+
+@pytest.mark.parametrize(("timeout_ms", "warns"), [(None, True), (0, False)])
+def test_only_a_forgotten_timeout_causes_a_warning(
+    site: Site, monkeypatch: pytest.MonkeyPatch, timeout_ms: int | None, warns: bool
+) -> None:
+    monkeypatch.setattr("proconsul.host.services.planning.check_timeout", Mock())
+    site.add("web", port=80, timeout_ms=1000)
+    site.add("web", port=80, timeout_ms=timeout_ms)
+    assert ("did not repeat: -timeout 1s" in "".join(site.messages)) == warns
+
+
+@pytest.mark.parametrize(("port", "warns"), [(8500, True), (21001, True), (8080, False)])
+def test_a_name_port_that_callers_cannot_use_causes_a_warning(
+    site: Site, port: int, warns: bool
+) -> None:
+    site.add("web", port=80, name_port=port)
+    assert ("Choose another -name-port" in "".join(site.messages)) == warns

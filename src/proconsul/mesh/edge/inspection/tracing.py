@@ -147,7 +147,7 @@ class _Tracer:
             return None
         route = candidate.route
         if candidate.is_lookalike:
-            reason = f"responds with 404 to an alias of a request that {route.entry.name} protects"
+            reason = f"responds with 404 to another spelling of a request that {route.entry.name} protects"
             self._fail("route", causes.NO_ROUTE, reason)
             return None
         if route.problem or not any(service.weight for service in candidate.rule.services or ()):
