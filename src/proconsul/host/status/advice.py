@@ -61,7 +61,7 @@ def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:
     steps = tuple(_adapt(machine, step) for step in remedy)
     text = remedy_text(steps)
     ours = " ".join(
-        step.what for step in steps if not (step.peer or step.what.startswith(AT_CENTRE))
+        step.what for step in steps if not (step.peer or step.note.startswith(AT_CENTRE))
     )
     privileged = [
         command for command in re.findall("`(proconsul [^`]*)`", ours) if _needs_token(command)
