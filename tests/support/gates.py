@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.gate import CallGate
 from proconsul.rpc.policy import CallSender, CallStage, ServerCondition
 from proconsul.rpc.table import Method
+from proconsul.telemetry.metrics import Metrics
 
 
 class GivenFacts:
@@ -33,3 +35,13 @@ class GivenFacts:
 
 def ordinary_gate(server: Any) -> CallGate:
     return CallGate(GivenFacts(), server, hold_s=0)
+
+
+def open_checks(server: Any) -> dict[str, Any]:
+    """Returns the checks of a `Forwarder` in a federation without branches or older servers."""
+    return {
+        "gate": ordinary_gate(server),
+        "check_write": lambda _datacenter, _request: None,
+        "branches": BranchLimits(Metrics()),
+        "is_branch": lambda _datacenter: False,
+    }

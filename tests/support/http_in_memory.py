@@ -37,7 +37,7 @@ from proconsul.settings.acl import AclSettings
 from proconsul.settings.limits import Rates
 from tests.support.configs import changed, runtime_config
 from tests.support.endpoint_support import ServerInMemory
-from tests.support.gates import ordinary_gate
+from tests.support.gates import open_checks
 from tests.support.http_requests import send_request
 
 _LOOKUP_PORT = 1
@@ -85,7 +85,7 @@ class HttpInMemory:
             self.metrics,
             random.Random(0),
             tokens.watches,
-            gate=ordinary_gate(server),
+            **open_checks(server),
         )
         self.reader = ConditionalReads(
             forwarder,

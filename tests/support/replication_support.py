@@ -45,7 +45,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
-from tests.support.gates import ordinary_gate
+from tests.support.gates import open_checks
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
@@ -90,7 +90,7 @@ class Datacenter(ServerInMemory):
         table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)
         settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
         self.forwarder = Forwarder(
-            settings, context, table, self.metrics, self.rng, gate=ordinary_gate(context)
+            settings, context, table, self.metrics, self.rng, **open_checks(context)
         )
         self.call_datacenter = self.forwarder.call_datacenter
         self._tasks: list[asyncio.Future[None]] = []

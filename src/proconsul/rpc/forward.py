@@ -152,14 +152,14 @@ class Forwarder:
         metrics: Metrics,
         rng: Rng,
         token_watches: TokenWatches | None = None,
-        check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
         accessor: Callable[[str], str] = lambda _token: "",
         shield: WriteShield | None = None,
-        branches: BranchLimits | None = None,
-        is_branch: Callable[[str], bool] = lambda _datacenter: False,
         remote_catalog: Iterable[Endpoint] = (),
         *,
         gate: CallGate,
+        check_write: Callable[[str, Any], None],
+        branches: BranchLimits,
+        is_branch: Callable[[str], bool],
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
@@ -167,7 +167,7 @@ class Forwarder:
         While this datacenter `is_branch`, the endpoints of `remote_catalog` answer for other datacenters.
         """
         self._shield = shield or WriteShield()
-        self._branches = branches or BranchLimits(metrics)
+        self._branches = branches
         self._is_branch = is_branch
         self._remote_catalog = {endpoint.method: endpoint for endpoint in remote_catalog}
         self._check_write = check_write

@@ -28,7 +28,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-from tests.support.gates import ordinary_gate
+from tests.support.gates import open_checks
 
 HERE = kv.KeyRequest(datacenter="dc1", key="a")
 THERE = kv.KeyRequest(datacenter="dc2", key="a")
@@ -160,5 +160,5 @@ def new_forwarder(
         ]
     )
     config = ForwardConfig(datacenter, "dc1", hold_s)
-    options.setdefault("gate", ordinary_gate(server))
+    options = open_checks(server) | options
     return Forwarder(config, server, table, Metrics(), random.Random(0), **options)

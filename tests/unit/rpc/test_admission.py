@@ -30,7 +30,7 @@ from proconsul.runtime import scheduler as scheduler_module
 from proconsul.runtime.clients import ANONYMOUS, BusyError, client
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
-from tests.support.gates import ordinary_gate
+from tests.support.gates import open_checks
 from tests.unit.rpc.forward_support import (
     PEER,
     RESPONSE,
@@ -49,9 +49,7 @@ async def test_invented_tokens_share_the_time_of_callers_without_a_token() -> No
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get, needs_token=False)])
     server = FakeServer(is_leader=True, permissions={"real": EVERYTHING})
     config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(
-        config, server, table, Metrics(), random.Random(0), gate=ordinary_gate(server)
-    )
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0), **open_checks(server))
     for token in ("real", "invented"):
         await forwarder.dispatch("KVS.Get", encode(kv.KeyRequest(token=token)), PEER)
     assert clients == [("192.0.2.1", "real"), ANONYMOUS]
@@ -78,7 +76,7 @@ def _waiting_forwarder(
         table,
         Metrics(),
         random.Random(0),
-        gate=ordinary_gate(FakeServer(is_leader=True)),
+        **open_checks(FakeServer(is_leader=True)),
     )
 
 
@@ -166,9 +164,7 @@ async def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list
     server.resolve_token_later = permissions  # type: ignore[method-assign]
     table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, _never)])
     config = ForwardConfig("dc1", "dc1", acls=True)
-    forwarder = Forwarder(
-        config, server, table, Metrics(), random.Random(0), gate=ordinary_gate(server)
-    )
+    forwarder = Forwarder(config, server, table, Metrics(), random.Random(0), **open_checks(server))
     for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
         body = encode({"Ops": ops, "Token": token})  # these are not operations
         with pytest.raises(error):
@@ -194,7 +190,7 @@ async def test_a_write_whose_response_cannot_be_encoded_now_has_an_unknown_outco
         table,
         Metrics(),
         random.Random(0),
-        gate=ordinary_gate(server),
+        **open_checks(server),
     )
     with pytest.raises(errors.OutcomeUnknownError, match="busy"):
         await forwarder.dispatch("Txn.Apply", encode({"Ops": []}), PEER)

@@ -32,7 +32,7 @@ from proconsul.settings.limits import Rates
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import throttle
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
-from tests.support.gates import ordinary_gate
+from tests.support.gates import open_checks
 from tests.support.waiting import until
 from tests.unit.rpc.forward_support import (
     HERE,
@@ -526,7 +526,7 @@ async def test_permissions_that_changed_while_a_query_waited_count() -> None:
         table,
         Metrics(),
         random.Random(0),
-        gate=ordinary_gate(server),
+        **open_checks(server),
     )
     request = kv.KeyRequest(datacenter="dc1", key="k", token="t", min_query_index=1)
     assert await forwarder.call(methods.KVS_GET, request) == RESPONSE
@@ -555,7 +555,7 @@ async def test_other_errors_may_precede_that_of_an_unknown_token() -> None:
         EndpointTable([endpoint]),
         Metrics(),
         random.Random(0),
-        gate=ordinary_gate(server),
+        **open_checks(server),
     )
     for key, error in (
         ("", "Must provide key"),
