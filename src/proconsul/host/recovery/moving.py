@@ -84,6 +84,11 @@ def _stopped(data_dir: Path) -> Iterator[tuple[Path, disk.DiskRecord]]:
 def _check_usable(directory: Path, record: disk.DiskRecord) -> None:
     if record.set_aside:
         raise CommandError(f"{directory} must not be used, because {record.set_aside}")
+    if (peers := directory / "peers.json").exists():
+        raise CommandError(
+            f"{peers} would give the vote to both directories. Delete it in both, or finish that"
+            " recovery first"
+        )
 
 
 def _request_of(directory: Path, record: disk.DiskRecord) -> str:

@@ -68,6 +68,14 @@ def test_no_second_copy_gets_the_vote(source: Path) -> None:
         accept_vote(second, receipt)
 
 
+def test_a_pending_recovery_does_not_give_the_vote_to_both(source: Path) -> None:
+    copy = copy_of(source)
+    (source / "raft/peers.json").write_text("[]")
+    with pytest.raises(CommandError, match="both directories"):
+        release_vote(source, request_vote(copy))
+    assert votes(source)
+
+
 def test_a_receipt_does_not_work_again_after_a_restore_in_place(source: Path) -> None:
     copy = copy_of(source)
     backup = copy_of(source, "backup")
