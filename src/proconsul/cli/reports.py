@@ -54,11 +54,6 @@ def two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
     return parsed.args[0], parsed.args[1]
 
 
-def failing_part(failure: FindingRow) -> str:
-    """Returns a word for the part that is at fault. Older servers report only the hop."""
-    return failure.part or failure.hop
-
-
 def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
     """Yields the table, or nothing if it has no rows."""
     if cells := [[printable(cell) or "-" for cell in row] for row in rows]:

@@ -18,7 +18,9 @@ from proconsul.domain.requirements import (
     guarded_needs,
     guarded_requirements,
     has_unreadable_restriction,
+    may_be_guarded,
 )
+from proconsul.rpc.methods import METHODS
 from proconsul.util.steps import run_to_completion
 from tests.support.filled_structs import filled
 
@@ -82,4 +84,18 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
         assert not has_unreadable_restriction(filled(struct, str, "^$"), BASELINE.capabilities), (
             f"An older branch would ignore a part of {struct.__name__}. If that allows nothing more, give"
             " the field Tag.DROPPABLE. Otherwise add a denial to domain/branch_config/readable.py"
+        )
+
+
+@pytest.mark.slow
+def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> None:
+    writes = [method for method in METHODS.values() if not method.is_read]
+    requests = [
+        filled(method.request, str, "^$") for method in writes if may_be_guarded(method.request)
+    ]
+    assert any(has_unreadable_restriction(request, Capability.NONE) for request in requests)
+    for request in requests:
+        assert not has_unreadable_restriction(request, BASELINE.capabilities), (
+            f"An older branch would ignore a part of {type(request).__name__}. Give the field"
+            " Tag.DROPPABLE, or send it with a new method, which that branch refuses"
         )

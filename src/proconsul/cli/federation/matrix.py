@@ -10,7 +10,7 @@ from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.cli.federation.digest import ALL_FLAG, headline
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.mesh import why as mesh_why
-from proconsul.cli.reports import decode_report, failing_part, table, topology_lines, two_ends
+from proconsul.cli.reports import decode_report, table, topology_lines, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.overview.findings import State
@@ -153,7 +153,7 @@ def _count(members: Sequence[MatrixRow]) -> str:
 
 def _cell(link: Link) -> str:
     if link.problem and link.state == "fails":
-        return f"FAILS ({failing_part(link.problem)})"
+        return f"FAILS ({link.problem.part})"
     if link.state in (State.UNKNOWN, State.OFFLINE):
         return link.state.value
     text = f"{link.round_trip_ms or 0:.1f} ms" + (f" via {link.via}" if link.via else "")

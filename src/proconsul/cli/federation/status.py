@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.reports import decode_report, failing_part, table, topology_lines
+from proconsul.cli.reports import decode_report, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
@@ -225,8 +225,6 @@ def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str
         yield f"    {problem.reason}"
         if not is_cut:
             yield f"    what to do: {problem.remedy}"
-    if problems is None and status.running and status.last_error:  # from an older server
-        yield f"  last error: {status.last_error}"
 
 
 def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
@@ -244,7 +242,9 @@ def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
         row.leader or _DASH,
         f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
         _gateways(row.gateways),
-        row.hop or ", ".join(map(failing_part, (*row.problems, *row.findings[:1]))) or _DASH,
+        row.hop
+        or ", ".join(failure.part for failure in (*row.problems, *row.findings[:1]))
+        or _DASH,
     ]
 
 
@@ -277,10 +277,10 @@ def _details(
             lines.append(f"  WARNING ({failure.cause}): {printable(failure.reason)}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
-            lines.append(f"  {failing_part(failure)} fails ({failure.cause}): see {other}")
+            lines.append(f"  {failure.part} fails ({failure.cause}): see {other}")
         elif roots.get(failure.reason) and failure.finding().cause is replication.FAILS:
             # Only the remedy of the root cause helps.
-            lines.append(f"  {failing_part(failure)} fails ({failure.cause}): {failure.reason}")
+            lines.append(f"  {failure.part} fails ({failure.cause}): {failure.reason}")
         else:
             lines += _failure(failure, "  ")
     # A fault that cuts the whole datacenter off is not repeated for each server and gateway.
@@ -331,7 +331,7 @@ def _gateway_state(gateway: GatewayRow) -> str:
 def _failure(row: Probe, indent: str) -> Iterator[str]:
     if row.reachable:
         return
-    yield f"{indent}{failing_part(row)} fails ({row.cause}): {row.reason}"
+    yield f"{indent}{row.part} fails ({row.cause}): {row.reason}"
     if row.needed_name:
         yield f"{indent}needed name:   {row.needed_name}"
         yield f"{indent}offered names: {', '.join(row.offered_names) or 'none'}"
