@@ -7,6 +7,7 @@ SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a secon
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
 import logging
 import os
@@ -427,7 +428,9 @@ class _Process:
             try:
                 Path(path).write_text(str(os.getpid()), encoding="ascii")
             except OSError as error:
-                raise ConfigError(f"pid_file: cannot write {path}: {error}") from error
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise ConfigError(f"pid_file: cannot write {path}: {error}") from error
+                log.error("pid_file: starting without %s, because its disk is full", path)
 
     def _remove_pid(self) -> None:
         if self._config.pid_file:

@@ -75,8 +75,13 @@ class Registration:
     def _write(self, directory: Path | None, key: str, value: Any) -> None:
         if directory is not None:
             path = _path(directory, key)
+            data = msgspec.json.encode(value)
+            # A gateway repeats its registration at each start, also on a full disk.
+            with suppress(OSError):
+                if path not in self._paths and regular_file.read(path, FILE_BYTES_MAX) == data:
+                    return
             self._paths[path] = None
-            _write_beside(path, msgspec.json.encode(value), sync=True)
+            _write_beside(path, data, sync=True)
 
     def keep(self, fill: Callable[[Registration], None]) -> None:
         """Writes the files that `fill` adds and moves them into place. Blocks. Raises `NotKeptError`."""
