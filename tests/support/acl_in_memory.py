@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,7 +23,11 @@ class AclInMemory:
     """An `AclSystem` in `datacenter`; the primary is dc1. `settings` are those of `AclSettings`."""
 
     def __init__(
-        self, datacenter: str = "dc1", data_dir: Path | None = None, **settings: Any
+        self,
+        datacenter: str = "dc1",
+        data_dir: Path | None = None,
+        unix_ns: Callable[[], int] | None = None,
+        **settings: Any,
     ) -> None:
         self.now_ns = NOW_NS
         self.replication_token = "replication"
@@ -41,7 +46,7 @@ class AclInMemory:
             replication_token=lambda: self.replication_token,
         )
         self.server.primary_appeared = Signal()
-        self.server.unix_ns = lambda: self.now_ns
+        self.server.unix_ns = unix_ns or (lambda: self.now_ns)
         self.server.spawn = lambda _name, work: asyncio.ensure_future(work)
         self.server.call_datacenter = self._call_datacenter
         self.system = AclSystem(self.server, resolver(self.server))

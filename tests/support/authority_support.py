@@ -27,6 +27,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
+from proconsul.server.expiry import PROBATION_S, ExpiryClock
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary
 from proconsul.settings.services import Connect
@@ -75,6 +76,12 @@ class Datacenter:
 
     def has_consul_servers(self) -> bool:
         return False
+
+    def believed_clock(self) -> ExpiryClock:
+        """Returns the clock of a leader that has seen `now_ns` arrive without a jump."""
+        clock = ExpiryClock(self.unix_ns)
+        clock._began -= PROBATION_S
+        return clock
 
     def unix_ns(self) -> int:
         return self.now_ns

@@ -34,6 +34,7 @@ from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.pki.pins import pin_of
 from proconsul.server.context import ServerContext
+from proconsul.server.expiry import ExpiryClock
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -289,9 +290,11 @@ async def record_revocations(context: ServerContext) -> None:
 
 async def reap_forever(context: ServerContext) -> None:
     """Deletes invitations that expired long ago, also in a former primary."""
+    clock = ExpiryClock(context.unix_ns)
     while True:
         await record_revocations(context)
+        clock.read()
         for invitation in context.store.metadata.all(INVITATIONS).value:
-            if context.unix_ns() > invitation.expires_ns + KEPT_NS:
+            if clock.has_ended(invitation.expires_ns + KEPT_NS, inv.TTL_HOURS_MAX * inv.HOUR_NS):
                 await context.update_record(INVITATIONS, lambda _: None, invitation.id)
         await asyncio.sleep(REAP_S)

@@ -96,6 +96,53 @@ def test_a_site_that_restarts_on_full_disks_serves_reads(
 
 
 @pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_gateway_starts_on_a_full_disk(federation: Federation) -> None:
+    server = federation.server("dc2")
+    server.put("/v1/kv/kept", b"1")
+    server.power_off()
+    server.is_disk_full = True
+    server.power_on()
+    assert federation.until(lambda: federation.server("dc1").get("/v1/kv/kept?raw&dc=dc2"), 60)
+
+
+@pytest.mark.slow
+@starts_from(one_server)
+def test_a_server_starts_without_space_for_its_pid_file(federation: Federation) -> None:
+    s1 = federation["s1"]
+    (s1.directory / "pid").symlink_to("/dev/full")
+    (s1.config / "pid.hcl").write_text(f'pid_file = "{s1.directory / "pid"}"')
+    s1.restart()
+    federation.until(s1.is_ready, 30)
+    assert "pid_file: starting without" in federation.journal.summary()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reboots", [False, True])
+@starts_from(clients_in_both)
+def test_a_token_works_everywhere_again_once_the_clock_is_corrected(
+    federation: Federation, reboots: bool
+) -> None:
+    primary = federation.server("dc1")
+    token = primary.put("/v1/acl/token", {"ExpirationTTL": "10m"})["SecretID"]
+
+    def statuses() -> set[int]:
+        machines = federation.machines.values()
+        return {
+            machine.http("GET", "/v1/agent/services", token=token).status for machine in machines
+        }
+
+    federation.until(lambda: statuses() == {200})
+    primary.clock_offset_s = 1800
+    if reboots:
+        primary.restart()
+    federation.until(lambda: statuses() == {403}, 60)
+    federation.sleep(5)
+    primary.clock_offset_s = 0
+    federation.until(lambda: statuses() == {200}, 60)
+
+
+@pytest.mark.slow
 @starts_from(three_servers)
 def test_a_moved_directory_votes_while_another_server_is_down(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")

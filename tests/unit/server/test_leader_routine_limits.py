@@ -40,7 +40,7 @@ async def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:
     assert len(primary.store.tables.ca_provider_states) == 1
     await primary.leaf()
     primary.now_ns += 7 * 24 * 3600 * 10**9
-    await primary.ca.prune()
+    await primary.ca.prune(primary.believed_clock())
     await primary.rotate()
     assert len(primary.root_ids) == 2
 

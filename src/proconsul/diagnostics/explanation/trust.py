@@ -6,7 +6,7 @@ Leaf certificates are not seen here, because only the agent of a proxy has them.
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import NamedTuple
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts
@@ -132,6 +132,12 @@ def _authority(datacenter: str, trusted: IndexedCARoots, active: CARoot) -> _Aut
     return None
 
 
+def _signs_since_s(side: _Authority) -> float:
+    """Returns Unix seconds. A root is valid from 1970, so only its predecessor shows when it was created."""
+    rotations_s = (root.rotated_out_ns / 1e9 for root in side.trusted.roots or ())
+    return max([(side.signer.not_before + BACKDATE).timestamp(), *rotations_s])
+
+
 def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> Hop:
     domain = ours.trusted.trust_domain
     if domain != theirs.trusted.trust_domain:
@@ -151,7 +157,7 @@ def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> H
                 "A new root has reached only one datacenter. Calls work while it is cross-signed."
             )
             verdict = hop.unknown(calls.ROOTS_DIFFER.found(reason))
-        elif now < side.signer.not_before + BACKDATE + timedelta(seconds=SPREAD_S) and any(
+        elif now.timestamp() < _signs_since_s(side) + SPREAD_S and any(
             not root.active and root.id not in accepted for root in side.trusted.roots or ()
         ):
             reason = f"Proxies in {side.datacenter} may still have leaves that {peer.datacenter} refuses."

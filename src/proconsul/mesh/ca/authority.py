@@ -32,9 +32,10 @@ from proconsul.mesh.ca.provider import (
 from proconsul.mesh.ca.rotation import reconfigure
 from proconsul.mesh.ca.vault_keys import VaultKeys
 from proconsul.mesh.ca.vault_provider import VaultProvider
-from proconsul.pki.certificates import facts_of, utc
+from proconsul.pki.certificates import facts_of
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
+from proconsul.server.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -237,14 +238,15 @@ class CertificateAuthority:
 
     async def prune_forever(self) -> None:
         """Removes unused roots, once an hour."""
+        clock = ExpiryClock(self.context.unix_ns)
         while True:
             await asyncio.sleep(PRUNE_S)
             try:
-                await self.prune()
+                await self.prune(clock)
             except (ProconsulError, TimeoutError) as error:
                 log.error("error pruning CA roots: %s", error)
 
-    async def prune(self, unused_ids: Container[str] = ()) -> None:
+    async def prune(self, clock: ExpiryClock, unused_ids: Container[str] = ()) -> None:
         """Removes expired chains, and inactive roots that are unused or older than every valid leaf."""
         async with self.changing:
             config = self.config
@@ -252,39 +254,37 @@ class CertificateAuthority:
                 return
             limit = 2 * ca_config.parse_lenient(config.config).leaf_ttl_ns
             roots = self.context.store.connect.roots().value
-            now = self.context.unix_ns()
-            in_use = signer.root_in(roots) if (signer := self.signer()) else None
-            kept = [
-                root
-                for root in roots
-                if root.active
-                or root is in_use
-                or not (root.id in unused_ids or 0 < root.rotated_out_ns < now - limit)
-            ]
-            for root in roots:
-                if root not in kept:
-                    log.info("pruning old unused root CA: id=%s", root.id)
+            now_ns = clock.read()
+            dated = [_with_plausible_rotation(root, now_ns) for root in roots]
+            in_use = signer.root_in(dated) if (signer := self.signer()) else None
             own = signer.intermediate_cert if signer else ""
-            if (
-                rows := [_without_expired(_clamped(root, now), own, now) for root in kept]
-            ) != roots:
+            rows = []
+            for root in dated:
+                began_ns = root.rotated_out_ns
+                is_old = began_ns > 0 and clock.has_ended(began_ns + limit, limit)
+                if root.active or root is in_use or not (root.id in unused_ids or is_old):
+                    rows.append(_without_expired(root, own, clock))
+                else:
+                    log.info("pruning old unused root CA: id=%s", root.id)
+            if rows != roots:
                 await self.set_roots(rows)
 
 
-def _clamped(root: ca.CARoot, now_ns: int) -> ca.CARoot:
-    """A root that was replaced while the clock was ahead must not stay trusted for that much longer."""
-    return (
-        replace(root, raw_rotated_out_at=raw_time(now_ns)) if root.rotated_out_ns > now_ns else root
-    )
+def _with_plausible_rotation(root: ca.CARoot, now_ns: int) -> ca.CARoot:
+    """Restarts the grace period of a root that was replaced while the clock was ahead, or not set."""
+    is_wrong = root.rotated_out_ns > now_ns or 0 < root.rotated_out_ns < PLAUSIBLE_FROM_NS
+    if is_wrong and now_ns >= PLAUSIBLE_FROM_NS:
+        return replace(root, raw_rotated_out_at=raw_time(now_ns))
+    return root
 
 
-def _without_expired(root: ca.CARoot, signing_pem: str, now_ns: int) -> ca.CARoot:
+def _without_expired(root: ca.CARoot, signing_pem: str, clock: ExpiryClock) -> ca.CARoot:
     """Returns the row without expired intermediates, which every leaf's chain would carry along."""
     if not root.intermediate_certs:
         return root
-    valid = [
-        pem
-        for pem in root.intermediate_certs
-        if pem.strip() == signing_pem.strip() or facts_of(pem).not_after > utc(now_ns)
-    ]
+    valid = []
+    for pem in root.intermediate_certs:
+        begins_ns, ends_ns = (int(time_s) * 10**9 for time_s in facts_of(pem).validity)
+        if pem.strip() == signing_pem.strip() or not clock.has_ended(ends_ns, ends_ns - begins_ns):
+            valid.append(pem)
     return replace(root, intermediate_certs=valid or None)

@@ -19,6 +19,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import roots_elsewhere
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.backoff import Backoff
+from proconsul.server.expiry import ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -91,6 +92,6 @@ async def _prune_if_unused(authority: CertificateAuthority, roots: list[CARoot])
     while all_sign_under(active_id, (others := await roots_elsewhere(context)).values()):
         # A secondary would copy the roots from the primary again.
         if unused.isdisjoint(root.id for root in others.get(primary) or ()):
-            await authority.prune(unused)
+            await authority.prune(ExpiryClock(context.unix_ns), unused)
             return
         await asyncio.sleep(backoff.fail())

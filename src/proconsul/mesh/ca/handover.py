@@ -21,6 +21,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
+from proconsul.server.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -38,15 +39,17 @@ async def hand_over_forever(
     """Calls `finish` with the ID of the active root whenever it is safe to begin signing under it."""
     poll_s = POLL_S_MIN
     reported: list[str] = []
+    clock = ExpiryClock(authority.context.unix_ns)
     while True:
         _, root, watch = authority.context.store.connect.active_root()
         if root is None or (previous := authority.previous_signer()) is None:
             poll_s = POLL_S_MIN
             reported = []
             await next_change([watch])
+            clock = ExpiryClock(authority.context.unix_ns)
             continue
         try:
-            awaited = await awaited_datacenters(authority, root, previous)
+            awaited = await awaited_datacenters(authority, root, previous, clock)
             if not awaited:
                 await asyncio.sleep(PROPAGATION_S)
                 await finish(root.id)
@@ -60,7 +63,10 @@ async def hand_over_forever(
 
 
 async def awaited_datacenters(
-    authority: CertificateAuthority, root: ca.CARoot, previous: ca.CAConsulProviderState
+    authority: CertificateAuthority,
+    root: ca.CARoot,
+    previous: ca.CAConsulProviderState,
+    clock: ExpiryClock,
 ) -> list[str]:
     """Returns the datacenters that have to trust `root` before it replaces the `previous` signer."""
     context = authority.context
@@ -72,13 +78,7 @@ async def awaited_datacenters(
     ]
     # The last leaves of the previous key have to be renewed before it expires or its root is pruned.
     margin_ns = authority.provider().config.leaf_ttl_ns // 2
-    validity = facts_of(previous.signing_cert).validity
-    now_ns = context.unix_ns()
-    deadlines_ns = [
-        validity.ends_s * 1e9 - margin_ns,
-        *(old.rotated_out_ns + margin_ns for old in old_roots if old and old.rotated_out_ns > 0),
-    ]
-    if now_ns >= min(deadlines_ns) or validity.fault(now_ns / 1e9):
+    if _is_overdue(previous, old_roots, margin_ns, clock):
         return []
     accept_old = {name for name, roots in trusted.items() if previous.root_in(roots)}
     accept_new = {name for name, roots in trusted.items() if root.id in {row.id for row in roots}}
@@ -87,6 +87,24 @@ async def awaited_datacenters(
     is_urgent = accept_new - accept_old or cross_signed(root)
     silent = {name for name, roots in responses.items() if roots is None}
     return sorted((accept_old - accept_new) | (set() if is_urgent else silent))
+
+
+def _is_overdue(
+    previous: ca.CAConsulProviderState,
+    old_roots: list[ca.CARoot | None],
+    margin_ns: int,
+    clock: ExpiryClock,
+) -> bool:
+    """`old_roots` has the root of `previous` as each datacenter stores it, beginning with this one."""
+    now_ns = clock.read()
+    begins_ns, ends_ns = (int(at_s) * 10**9 for at_s in facts_of(previous.signing_cert).validity)
+    rotations_ns = [old.rotated_out_ns if old else 0 for old in old_roots]
+    began_ns = rotations_ns[0]
+    if began_ns >= PLAUSIBLE_FROM_NS and max(began_ns, now_ns) < begins_ns:
+        return True  # The certificate is from a clock that was ahead.
+    deadlines_ns = [at_ns + margin_ns for at_ns in rotations_ns if at_ns >= PLAUSIBLE_FROM_NS]
+    deadline_ns = min([ends_ns - margin_ns, *deadlines_ns])
+    return clock.has_ended(deadline_ns, min(deadline_ns - began_ns, margin_ns))
 
 
 async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] | None]:

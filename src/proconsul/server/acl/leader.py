@@ -1,4 +1,4 @@
-"""What the leader does for ACLs (`initializeACLs` in agent/consul/leader.go, acl_token_exp.go).
+"""What the leader does for ACLs (`initializeACLs` in agent/consul/leader.go).
 
 In the primary: the built-in policy, the master token of the configuration, the anonymous token, and
 accessors for tokens of before Consul 1.4. In secondaries: replication. Where tokens are kept: those
@@ -23,7 +23,8 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.bootstrap import management_token
-from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
+from proconsul.server.acl.reaper import reap_forever
+from proconsul.server.acl.replication import batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
 from proconsul.server.replication.replicator import Replicator
@@ -38,7 +39,7 @@ log = logging.getLogger("proconsul.server")
 UPGRADES_MAX = 128
 """Tokens that get their accessors in one round."""
 ROUND_S = 1.0
-"""Between rounds of upgrades, and of looking for expired tokens."""
+"""Between rounds of upgrades."""
 WATCH_S = 300.0
 _IMPLIED_RULES = 'mesh = "write"\npeering = "write"\n'
 """Later versions add these to the built-in policy. They follow from `operator`."""
@@ -79,7 +80,7 @@ def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
         for noun, loop in system.replication.loops.items():
             loops[f"acl-{noun}-replication"] = partial(_replicate, noun, loop)
     if is_primary or system.settings.enable_token_replication:
-        loops["acl-reaping"] = lambda: _reap_forever(system)
+        loops["acl-reaping"] = lambda: reap_forever(system)
     return loops
 
 
@@ -197,32 +198,3 @@ def upgraded(token: t.ACLToken, accessor: str) -> t.ACLToken:
     if token.type == t.TYPE_MANAGEMENT and not has_permissions:
         policies = [t.ACLLink(t.POLICY_MANAGEMENT_ID)]
     return replace(token, accessor_id=accessor, policies=policies).hashed()
-
-
-async def _reap_forever(system: AclSystem) -> None:
-    """Deletes expired tokens: local ones everywhere, global ones in the primary."""
-    while True:
-        await asyncio.sleep(ROUND_S)
-        for local in (True, False):
-            if system.keeps_tokens if local else system.is_primary:
-                try:
-                    await _reap(system, local=local)
-                except (ProconsulError, TimeoutError) as error:
-                    locality = "local" if local else "global"
-                    log.error("error reaping expired %s ACL tokens: error=%s", locality, error)
-
-
-async def _reap(system: AclSystem, *, local: bool) -> None:
-    now_ns = system.context.unix_ns()
-    tokens = system.rows.expired_tokens(local=local, now_ns=now_ns, limit=BATCH_DELETES_MAX)
-    if not tokens:
-        return
-    log.info(
-        "deleting expired ACL tokens: amount=%d locality=%s",
-        len(tokens),
-        "local" if local else "global",
-    )
-    command = r.ACLTokenBatchDeleteRequest([token.accessor_id for token in tokens])
-    await system.context.apply(MessageType.ACL_TOKEN_DELETE, command)
-    for token in tokens:
-        system.resolver.forget("token", token.secret_id)

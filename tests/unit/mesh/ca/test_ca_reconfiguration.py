@@ -80,7 +80,7 @@ async def test_expired_intermediates_are_pruned() -> None:
     await primary.rotate()
     for days, certificates in ((6, 2), (2, 1)):
         primary.now_ns += days * 24 * HOUR_NS
-        await primary.ca.prune()
+        await primary.ca.prune(primary.believed_clock())
         assert (await primary.leaf())[0].cert_pem.count("BEGIN") == certificates
 
 

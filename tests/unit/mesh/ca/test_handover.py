@@ -19,6 +19,7 @@ from proconsul.mesh.ca.handover import awaited_datacenters
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.server.expiry import ExpiryClock
 from tests.support.authority_support import Datacenter, accepted
 
 pytestmark = pytest.mark.deadline(20)
@@ -68,10 +69,12 @@ class Member(Datacenter):
                 await primary.roots(DCSpecificRequest()), root_id
             )
 
-    async def awaited(self) -> list[str]:
+    async def awaited(self, clock: ExpiryClock | None = None) -> list[str]:
         previous = self.ca.previous_signer()
         assert previous is not None
-        return await awaited_datacenters(self.ca, self.ca.active_root(), previous)
+        return await awaited_datacenters(
+            self.ca, self.ca.active_root(), previous, clock or self.believed_clock()
+        )
 
 
 async def federation() -> list[Member]:
@@ -130,6 +133,25 @@ async def test_a_silent_datacenter_is_awaited_for_half_the_life_of_a_leaf() -> N
     assert await dc2.awaited() == []
 
 
+@pytest.mark.parametrize("days", [-20_000, -30, 2, 400, 5000])
+async def test_a_jump_of_the_clock_ends_no_handover(days: int) -> None:
+    dc1, dc2, _ = await federation()
+    dc1.is_silent = True
+    await dc2.follow(dc2)
+    running = dc2.believed_clock()
+    dc2.now_ns += days * 24 * HOUR_NS
+    assert await dc2.awaited(running) == ["dc1", "dc3"]
+    assert await dc2.awaited(ExpiryClock(dc2.unix_ns)) == ["dc1", "dc3"]
+
+
+@pytest.mark.parametrize("days", [-30, 400])
+async def test_nobody_is_awaited_if_the_key_was_invalid_at_the_promotion(days: int) -> None:
+    _, dc2, _ = await federation()
+    dc2.now_ns += days * 24 * HOUR_NS
+    await dc2.follow(dc2)
+    assert await dc2.awaited(ExpiryClock(dc2.unix_ns)) == []
+
+
 async def test_a_rotation_during_a_handover_waits_only_for_datacenters_that_respond() -> None:
     dc1, dc2, dc3 = await federation()
     dc1.is_silent = True
@@ -180,9 +202,9 @@ async def test_a_configured_root_is_kept_only_while_it_is_the_active_one(was_rot
 
 
 async def test_mesh_why_evaluates_the_key_that_signs_and_not_the_active_root() -> None:
-    async def verdict(ours: Member, theirs: Member) -> str:
+    async def verdict(ours: Member, theirs: Member, later_s: int = 60) -> str:
         call = MeshCall("web", "api", ours.datacenter)
-        facts = Facts(call, None, False, datetime.fromtimestamp(time.time() + 60, UTC))  # type: ignore[arg-type]
+        facts = Facts(call, None, False, datetime.fromtimestamp(time.time() + later_s, UTC))  # type: ignore[arg-type]
         for member in (ours, theirs):
             request = DCSpecificRequest(datacenter=member.datacenter)
             facts.known[f"{methods.CONNECT_CA_ROOTS} {request!r}"] = Fact(
@@ -197,4 +219,8 @@ async def test_mesh_why_evaluates_the_key_that_signs_and_not_the_active_root() -
     assert not accepted(*await dc2.leaf(), dc3.roots_pem)
     assert await verdict(dc2, dc3) == await verdict(dc3, dc2) == "fails"
     await dc3.follow(dc2)
+    assert await verdict(dc2, dc3) == "works"
+    await dc3.follow(dc2, finish=True)
+    await dc3.ca.prune(dc3.believed_clock(), dc3.root_ids)
+    assert await verdict(dc2, dc3, later_s=0) == "unknown"
     assert await verdict(dc2, dc3) == "works"

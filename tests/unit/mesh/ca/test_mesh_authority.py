@@ -233,10 +233,10 @@ async def test_old_roots_are_forgotten_after_two_lives_of_a_leaf() -> None:
     primary = await made_primary(LeafCertTTL="1h")
     await primary.rotate(PrivateKey=key_pem_of(generate()), LeafCertTTL="1h")
     primary.now_ns += 2 * HOUR_NS - 10**9
-    await primary.ca.prune()
+    await primary.ca.prune(primary.believed_clock())
     assert len(primary.root_ids) == 2
     primary.now_ns += 2 * 10**9
-    await primary.ca.prune()
+    await primary.ca.prune(primary.believed_clock())
     assert primary.root_ids == [primary.ca.active_root().id]
 
 
