@@ -54,7 +54,9 @@ def log_inode(directory: Path) -> str:
 
 def identity(directory: Path) -> str:
     """Returns a value that differs between copies of the directory, and changes with each `write`."""
-    return f"{log_inode(directory)}/{_inode(directory / FILE)}"
+    # Without random generations, two new file systems assign the same inodes.
+    changed_ns = (directory / FILE).stat().st_ctime_ns
+    return f"{log_inode(directory)}/{_inode(directory / FILE)}/{changed_ns}"
 
 
 def _inode(path: Path) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -74,6 +75,20 @@ def test_a_pending_recovery_does_not_give_the_vote_to_both(source: Path) -> None
     with pytest.raises(CommandError, match="both directories"):
         release_vote(source, request_vote(copy))
     assert votes(source)
+
+
+def test_a_receipt_does_not_fit_a_copy_with_the_same_inode_numbers(
+    source: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = copy_of(source)
+    time.sleep(0.02)  # The times of files are coarse.
+    second = copy_of(source, "second")
+    inode = disk._inode
+    monkeypatch.setattr(disk, "_inode", lambda path: inode(path) if source in path.parents else "7")
+    receipt = release_vote(source, request_vote(first))
+    accept_vote(first, receipt)
+    with pytest.raises(CommandError, match="receipt"):
+        accept_vote(second, receipt)
 
 
 def test_a_receipt_does_not_work_again_after_a_restore_in_place(source: Path) -> None:
