@@ -291,7 +291,7 @@ async def test_a_registration_fails_if_the_disk_is_full(
 
         monkeypatch.setattr(os, "fsync", fsync)
         attempts: tuple[Callable[[], Awaitable[None]], ...] = (
-            lambda: reg.register_services([ServiceDefinition(changed, SHOP.checks, SHOP.token)]),
+            lambda: reg.register_services([ServiceDefinition(changed, SHOP.checks, "new")]),
             lambda: reg.register_check(CheckDefinition(name="new", ttl_ns=TTL)),
             lambda: reg.maintenance.begin(None, ""),
             lambda: reg.maintenance.begin("shop", ""),

@@ -46,6 +46,7 @@ REPORT: dict[str, Any] = {
             "Reachable": False,
             "RoundTripMS": None,
             "Hop": "TLS",
+            "Part": "TLS",
             "Cause": "certificate-lacks-name",
             "Reason": "certificate is not valid",
             "Remedy": "issue another",
@@ -69,7 +70,7 @@ REPORT: dict[str, Any] = {
                 {
                     "Address": "10.2.0.2:8443", "Source": "configured", "LastDial": "failed",
                     "Reachable": False, "RoundTripMS": None, "Hop": "dial", "Cause": "y",
-                    "Reason": "connection refused", "Remedy": "start it",
+                    "Part": "dial", "Reason": "connection refused", "Remedy": "start it",
                 },
             ],
             "FederationState": None,

@@ -94,13 +94,14 @@ def test_old_tokens_get_accessors() -> None:
 @pytest.mark.parametrize("primary", [True, False])
 async def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acl_leader, "ROUND_S", 0.001)
+    monkeypatch.setattr("proconsul.server.acl.reaper.ROUND_S", 0.001)
     leader = Leader("dc1" if primary else "dc2")
     leader.initialize()
     ended = raw_bytes(encode_time(NOW_NS - 1))
     rows = [
         t.ACLToken(
             accessor_id=str(uuid.uuid4()), secret_id=secret, local=secret == "local",
-            raw_expiration_time=ended,
+            raw_create_time=ended, raw_expiration_time=ended,
         )
         for secret in ("local", "global")
     ]  # fmt: skip
