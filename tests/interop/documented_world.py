@@ -11,7 +11,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from proconsul.cluster import tls_files
-from proconsul.domain.enrolment.agent_ca import AgentName, Issued
+from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import Applicant
 from proconsul.enrolment.client import enrol
@@ -121,8 +121,7 @@ class DocumentedWorld:
         address = (self.client.address, 8301)
         applicant = Applicant("app1", ("client",), address, agent_ca.signing_request(key))
         enrolment = run_blocking(enrol(InvitationLine.parse(line), applicant, ()))
-        issued = Issued(enrolment.certificate, "".join(enrolment.roots))
-        tls_files.install(self.client.path / "data", key=key, issued=issued)
+        tls_files.install_enrolment(self.client.path / "data", key, enrolment)
 
     def _fill(self) -> None:
         proxy = {"DestinationServiceName": "web"}
