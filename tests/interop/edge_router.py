@@ -50,7 +50,7 @@ class EdgeRouter:
     def __init__(self, source: HandSource, plane: ControlPlane, envoy: EnvoyProcess) -> None:
         self._source = source
         self._plane = plane
-        self._envoy = envoy
+        self.envoy = envoy
         self._assembly = Assembly()
         self._version = 0
         self.port = free_port()
@@ -74,7 +74,7 @@ class EdgeRouter:
                 match={"prefix": "/"}, direct_response={"status": 418}
             )
             self._source.set("edge", ResourceSet.of([*resources, XdsResource.of("routes", routes)]))
-            await self._envoy.ready()
+            await self.envoy.ready()
             while (await self.call("/", {"host": f"v{self._version}"})).status != 418:
                 assert may_reject or not self._plane.shared.refusals
                 await asyncio.sleep(0.01)
@@ -111,6 +111,7 @@ class EdgeRouter:
                 headers: dict[str, str] = {}
                 for name, _, value in (line.partition(": ") for line in lines):
                     headers[name] = f"{headers[name]},{value}" if name in headers else value
+                await reader.readexactly(int(headers.get("content-length", 0)))
                 target = first.split()[1]
                 self.received.append(target)
                 body = json.dumps({"service": service, "target": target, "headers": headers})

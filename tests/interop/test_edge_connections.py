@@ -44,6 +44,31 @@ async def test_a_flood_of_connections_spares_open_ones_and_the_admin_port(
             assert (await edge.call("/")).service == "b"
 
 
+async def test_stalled_uploads_neither_exhaust_the_memory_nor_keep_others_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All requests are accepted before their bodies arrive, so refusing new ones would not help."""
+    heap_mib = 150
+    limited = partial(bootstrap.Bootstrap, heap_bytes_max=heap_mib << 20)
+    monkeypatch.setattr(envoy_support, "Bootstrap", limited)
+    async with edge_router(tmp_path) as edge, asyncio.timeout(90):
+        await edge.configure(route("r", rule("/")))
+        idle_kib = edge.envoy.resident_kib()
+        with ExitStack() as stack:
+            flood = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(400)]
+            for _, writer in flood:
+                stack.callback(writer.transport.abort)
+                writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000\r\n\r\n")
+            await edge.envoy.shows("/stats?filter=rq_active", "edge.downstream_rq_active: 400")
+            for _, writer in flood:
+                writer.write(bytes(1_000_000))
+                await asyncio.sleep(0.005)
+                assert edge.envoy.resident_kib() - idle_kib < 1.5 * heap_mib * 1024
+            await edge.envoy.shows("/stats?filter=edge.*rq_idle", "timeout: 0", is_present=False)
+            await edge.envoy.shows("/stats?filter=overload", "stop_accepting_requests.active: 0")
+            assert (await edge.call("/")).status == 200
+
+
 @pytest.mark.parametrize("is_api_gateway", [True, False])
 async def test_only_an_api_gateway_ends_an_old_connection_and_announces_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_api_gateway: bool

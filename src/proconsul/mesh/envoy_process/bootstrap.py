@@ -39,6 +39,7 @@ ENVOY_VERSION_ADVISED = (1, 37)
 """An older Envoy lacks settings that we send, such as `upstream_connect_mode` of the TCP proxy."""
 _TOKEN_VARIABLE_SINCE = (1, 34)
 """An older Envoy gets its token in the bootstrap, and not in its environment."""
+_LOAD_SHEDDING_SINCE = (1, 27)
 _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
@@ -133,7 +134,9 @@ class Bootstrap:
             del document["overload_manager"]
             runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
         if self.heap_bytes_max:
-            limit_heap(document.setdefault("overload_manager", {}), self.heap_bytes_max)
+            manager = document.setdefault("overload_manager", {})
+            can_shed = not is_older(self.envoy_version, _LOAD_SHEDDING_SINCE)
+            limit_heap(manager, self.heap_bytes_max, can_shed=can_shed)
             document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
         if self.has_tunnels:
             document["bootstrap_extensions"] = tunnel_extensions()

@@ -1,33 +1,64 @@
 """Lets an API gateway shed load before it runs out of memory.
 
-The thresholds are those of "Configuring Envoy as an edge proxy" in Envoy's documentation.
+Refusing new requests, as in "Configuring Envoy as an edge proxy" in Envoy's documentation, is not enough:
+each accepted upload may still grow by 1 MiB (ADR 77).
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 _MONITOR = "envoy.resource_monitors.fixed_heap"
 _ACTIONS = {"shrink_heap": 0.95, "stop_accepting_requests": 0.98}
+_SHED_POINTS = ("http1_server_abort_dispatch", "http2_server_go_away_and_close_on_dispatch")
+"""At the limit, they close each connection that sends further bytes. Envoy ignores those that it lacks."""
+_EVICTION = {
+    "name": "envoy.overload_actions.reduce_timeouts",
+    "triggers": [
+        {"name": _MONITOR, "scaled": {"scaling_threshold": 0.5, "saturation_threshold": 0.8}}
+    ],
+    "typed_config": {
+        "@type": "type.googleapis.com/envoy.config.overload.v3.ScaleTimersOverloadActionConfig",
+        "timer_scale_factors": [{"timer": "HTTP_DOWNSTREAM_STREAM_IDLE", "min_timeout": "2s"}],
+    },
+}
+"""It ends the requests that have been silent for longest, so that others need not be refused."""
+_CONTAINER_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 def heap_limit_bytes() -> int:
-    """Returns half of the machine's memory, which leaves the rest to the agent and to socket buffers."""
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
+    """Returns half of the machine's or container's memory. The agent and socket buffers get the rest."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for path in _CONTAINER_LIMITS:
+        with suppress(OSError, ValueError):  # Without a limit, the file has the word "max".
+            limits.append(int(Path(path).read_bytes()))
+    return min(limits) // 2
 
 
-def limit_heap(manager: dict[str, Any], heap_bytes_max: int) -> None:
-    """Adds the limit to the `overload_manager` of a bootstrap in JSON."""
+def limit_heap(manager: dict[str, Any], heap_bytes_max: int, *, can_shed: bool) -> None:
+    """Adds the limit to the `overload_manager` of a bootstrap in JSON.
+
+    `can_shed` is False for an Envoy that may not know the field `loadshed_points`.
+    """
     config = {
         "@type": "type.googleapis.com/envoy.extensions.resource_monitors.fixed_heap.v3.FixedHeapConfig",
         "max_heap_size_bytes": heap_bytes_max,
     }
     manager.setdefault("resource_monitors", []).append({"name": _MONITOR, "typed_config": config})
-    manager["actions"] = [
-        {
-            "name": f"envoy.overload_actions.{action}",
-            "triggers": [{"name": _MONITOR, "threshold": {"value": share}}],
-        }
-        for action, share in _ACTIONS.items()
-    ]
+    manager["refresh_interval"] = "0.1s"
+    actions = (_from_share(f"overload_actions.{name}", share) for name, share in _ACTIONS.items())
+    manager["actions"] = [_EVICTION, *actions]
+    if can_shed:
+        manager["loadshed_points"] = [
+            _from_share(f"load_shed_points.{name}", 1.0) for name in _SHED_POINTS
+        ]
+
+
+def _from_share(name: str, share: float) -> dict[str, Any]:
+    return {
+        "name": f"envoy.{name}",
+        "triggers": [{"name": _MONITOR, "threshold": {"value": share}}],
+    }
