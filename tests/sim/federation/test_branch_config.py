@@ -10,7 +10,10 @@ import pytest
 from proconsul.compat import releases
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
+from proconsul.domain.mesh.intentions.types import ClaimForwarding
+from proconsul.mesh.config_entries.jwt_providers import claim_forwarding
 from tests.sim.federation.layouts import hub_and_branch, starts_from
+from tests.support.edge_routes import gateway, provider
 from tests.support.simulation.administration import administrator
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
@@ -51,6 +54,20 @@ def test_writing_inviting_and_confining_name_what_is_withheld(federation: Federa
     for command in "federation invite -branch dc3", "federation confine -dry-run dc2":
         output = federation["s1"].try_run(command).output
         assert ": ingress-gateway/in, service-intentions/stock, service-router/stock." in output
+
+
+@starts_from(hub_and_branch)
+def test_a_branch_learns_who_may_send_claims_but_gets_no_provider(federation: Federation) -> None:
+    def claims() -> object:
+        store = federation.server("dc2").agent.core.server.context.store
+        return claim_forwarding(store, is_branch=True).value
+
+    _write(federation, provider("p", Remote={"URI": "https://127.0.0.1/hunter2"}))
+    federation.until(claims)
+    _write(federation, gateway({}) | {"Name": "front"})
+    federation.until(lambda: claims() == ClaimForwarding(("payload-p",), ("front",)))
+    [placeholder] = federation.server("dc2").get("/v1/config/jwt-provider")
+    assert "hunter2" not in str(placeholder)
 
 
 @pytest.mark.slow

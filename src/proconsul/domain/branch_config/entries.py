@@ -2,11 +2,13 @@
 
 Any service may run in a branch, so it gets the protocols, routes and intentions of all. It does not get the
 fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that is not
-listed here is withheld. The result depends on nothing but the entry, so it needs no index of its own.
+listed here is withheld. The result depends on nothing but the entries, so it needs no index of its own.
 """
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterable, Sequence
 from typing import Any, TypeVar
 
 from msgspec import UNSET, Struct
@@ -16,6 +18,7 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.extensions.scope import placeholders
+from proconsul.domain.mesh.config_entries.jwt_provider import JWTForwardingConfig, claim_headers
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
@@ -28,6 +31,8 @@ SHARED_WITH = "branches"
 WITHHELD = "withheld-from-branch"
 """The key in the `Meta` of a copy that lists the fields in which it behaves differently.
 It is also the description of a source that only the copy denies."""
+CLAIM_SENDERS = "api-gateways"
+"""The key in the `Meta` of a result of `claim_placeholders`. Its value is a JSON list of names."""
 
 _COMMON = "kind name create_index modify_index"
 _PROXIES = "mode transparent_proxy mutual_tls_mode mesh_gateway expose envoy_extensions"
@@ -71,6 +76,30 @@ def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
         if getattr(entry, name) and getattr(entry, name) != getattr(copy, name)
     ]
     return replace(copy, meta={WITHHELD: ",".join(changed)} if changed else None)
+
+
+def claim_placeholders(entries: Sequence[c.ConfigEntry]) -> list[c.JWTProviderConfigEntry]:
+    """Returns a provider without keys for each header with claims, so that a branch removes forged ones.
+
+    They disclose only the names of these headers and of the API gateways, and verify no token (ADR 78).
+    """
+    providers = (entry for entry in entries if isinstance(entry, c.JWTProviderConfigEntry))
+    gateways = sorted(entry.name for entry in entries if entry.KIND == c.API_GATEWAY)
+    return [
+        c.JWTProviderConfigEntry(
+            kind=c.JWT_PROVIDER,
+            name=f"{WITHHELD}~{header}",
+            meta={CLAIM_SENDERS: json.dumps(gateways)},
+            forwarding=JWTForwardingConfig(header),
+        )
+        for header in sorted(claim_headers(providers))
+    ]
+
+
+def claim_senders(providers: Iterable[c.JWTProviderConfigEntry]) -> set[str]:
+    """Returns the gateways that the results of `claim_placeholders` among a branch's providers name."""
+    marks = (entry.meta or {} for entry in providers if not entry.json_web_key_set)
+    return {name for meta in marks for name in json.loads(meta.get(CLAIM_SENDERS, "[]"))}
 
 
 def intention_for(intention: ixn.Intention) -> ixn.Intention:

@@ -16,7 +16,7 @@ from proconsul.compat.releases import THIS_BUILD, announced_by
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY
-from proconsul.domain.branch_config.entries import entry_for, intention_for
+from proconsul.domain.branch_config.entries import claim_placeholders, entry_for, intention_for
 from proconsul.domain.branch_config.readable import readable_entries, readable_intention
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
@@ -127,6 +127,7 @@ class BranchCopies:
             index, entries, watch = self._store.config_entries.all()
             named = [entry for entry in entries if entry.KIND in kinds]
             copies = tuple((yield from _entry_copies(named, branch, known)))
+            copies += tuple(claim_placeholders(named))
             return QueryResult(index, IndexedGenericConfigEntries(entries=copies), watch)
 
         kinds = set(request.kinds or ())
