@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from http.client import HTTPException, HTTPResponse
 from typing import NamedTuple
 
 import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import ConnectionTerminated, ResponseReceived, StreamReset
 
 from proconsul.dev.mesh import call, upstream
 from proconsul.dev.waiting import Missing, until
@@ -20,8 +23,8 @@ from proconsul.testing.worlds import Worlds
 from proconsul.util.address import Address
 from tests.e2e.edge_site import HTTP_PORT, EdgeSite, listener, running_edge
 from tests.e2e.web_servers import HANDLERS, SERVERS, STAFF_HOST, web_server
-from tests.support.edge_routes import bearer, provider, rule, token_of, with_method
-from tests.support.spellings import host_spellings_of, spellings_of
+from tests.support.edge_routes import bearer, provider, rule, token_of, with_method, with_value
+from tests.support.spellings import host_spellings_of, query_spellings_of, spellings_of
 
 pytestmark = pytest.mark.peer
 
@@ -36,10 +39,11 @@ PERMISSIONS = [
 ORDINARY = (
     "/repos/team%2Fshop", "/a//b", "/a/../b", "/a/./b;v=1/c", "/x/..;/y", "/ADMINS", "/docs/admin/users",
     "/logins", "/drop/x", "/public/a/../b", "/public/a%2Fb", "/caf%C3%A9", "/?next=/../admin/users",
+    "/notes/a%0Ab", "/do?job=list&job=%61",
 )  # fmt: skip
 FORGED = (
     "payload-p", "Payload_P", "payload-q", "payload_q", "x_forwarded_for", "X-Forwarded_Proto",
-    "x_real_ip", "x_forwarded-client_cert", "x-forwarded-client-cert", "x_tenant",
+    "x_real_ip", "x_forwarded-client_cert", "x-forwarded-client-cert", "x_tenant", "SCRIPT_NAME",
 )  # fmt: skip
 
 
@@ -62,6 +66,49 @@ def send(
         except (HTTPException, ConnectionError):
             return Handled(0)
         return Handled(response.status, *map(response.getheader, ("x-handler", "x-target")))
+
+
+def send_by_http2(
+    address: Address, line: str, host: str = "a.test", headers: Mapping[str, str] | None = None
+) -> Handled:
+    """Does the same as `send`. HTTP/2 can carry bytes that the parsers of HTTP/1 refuse."""
+    method, _, target = line.partition(" ")
+    fields = {
+        ":method": method,
+        ":scheme": "http",
+        ":authority": host,
+        ":path": target,
+        **(headers or {}),
+    }
+    connection = H2Connection(
+        H2Configuration(
+            header_encoding="latin-1",
+            validate_outbound_headers=False,
+            normalize_outbound_headers=False,
+        )
+    )
+    connection.initiate_connection()
+    encoded = [(name.encode(), value.encode("latin-1")) for name, value in fields.items()]
+    connection.send_headers(1, encoded, end_stream=True)
+    with socket.create_connection(address, 30) as client, suppress(ConnectionError):
+        client.sendall(connection.data_to_send())
+        while data := client.recv(65536):
+            for event in connection.receive_data(data):
+                if isinstance(event, ResponseReceived):
+                    seen = {str(name): str(value) for name, value in event.headers}
+                    return Handled(
+                        int(seen[":status"]), seen.get("x-handler"), seen.get("x-target")
+                    )
+                if isinstance(event, StreamReset | ConnectionTerminated):
+                    return Handled(0)
+    return Handled(0)
+
+
+def handlers_of(address: Address, line: str, host: str = "a.test") -> set[str]:
+    """Returns the handlers that a request reaches by HTTP/1 or HTTP/2."""
+    return set(
+        filter(None, (sender(address, line, host).handler for sender in (send, send_by_http2)))
+    )
 
 
 @dataclass
@@ -87,8 +134,17 @@ class ProtectedSites:
         edge.route(f"{name}-login", on=name, Rules=[rule("/login", name)])
         edge.route(f"{name}-part", on="http", Hostnames=[name], Rules=[rule("/public", name)])
         report = with_method("GET", rule("/v1/report", name, "exact", JWT=token_of("p")))
+        purge = with_value("Query", "job", "purge", rule("/do", name, JWT=token_of("p")))
         opened = (rule(path, name) for path in ("/", "/public", "/v1"))
-        edge.route(name, on=name, Rules=[rule("/admin", name, JWT=token_of("p")), report, *opened])
+        edge.route(
+            name, on=name, Rules=[rule("/admin", name, JWT=token_of("p")), report, purge, *opened]
+        )
+        edge.route(
+            f"{name}-host",
+            on=name,
+            Hostnames=["jwt.test"],
+            Rules=[rule("/", name, JWT=token_of("p"))],
+        )
 
     def wait_for(self, name: str, target: str, arriving: str) -> None:
         def check() -> None:
@@ -124,12 +180,10 @@ def assert_no_bypass(sites: ProtectedSites, server: str, count: int) -> None:
         lines += (f"{start}{handler}" for start in ("HEAD ", "get ", "GET http://a.test"))
         accepted = [line for line in lines if send(sites.direct[server], line).handler == handler]
         assert len(accepted) > 8
-        assert [
-            line for line in lines if send(sites.public[server], line).handler in HANDLERS
-        ] == []
+        assert [line for line in lines if handlers_of(sites.public[server], line) - {"open"}] == []
         partly_published = (sites.edge.address, HTTP_PORT)
         assert send(partly_published, "GET /public/a", server).handler == "open"
-        assert [line for line in accepted if send(partly_published, line, server).handler] == []
+        assert [line for line in accepted if handlers_of(partly_published, line, server)] == []
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.extended)])
@@ -149,7 +203,23 @@ def test_no_spelling_of_a_host_passes_its_denial(sites: ProtectedSites, server: 
         return [request for request in requests if send(address, *request).handler == STAFF_HOST]
 
     assert len(reaching(sites.direct[server], requests)) > 4
-    assert reaching(sites.public[server], requests + absolute) == []
+    public = sites.public[server]
+    assert [row for row in requests + absolute if STAFF_HOST in handlers_of(public, *row)] == []
+    assert send_by_http2(public, "GET /", headers={"host": STAFF_HOST}).handler != STAFF_HOST
+
+
+def test_no_spelling_of_a_host_passes_its_jwt(sites: ProtectedSites) -> None:
+    hosts = ("a.test", *host_spellings_of("jwt.test"))
+    assert [host for host in hosts if handlers_of(sites.public["express"], "GET /", host)] == [
+        "a.test"
+    ]
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_no_spelling_of_a_query_passes_its_jwt(sites: ProtectedSites, server: str) -> None:
+    lines = [f"GET /do?{query}" for query in query_spellings_of("job", "purge")]
+    assert sum(send(sites.direct[server], line).handler == "purge" for line in lines) > 6
+    assert [line for line in lines if "purge" in handlers_of(sites.public[server], line)] == []
 
 
 @pytest.mark.parametrize(
@@ -175,6 +245,7 @@ def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedSites, serv
     public = sites.public[server]
     for target in ORDINARY:
         assert send(public, f"GET {target}") == (200, "open", target)
+        assert send_by_http2(public, f"GET {target}") == (200, "open", target)
     for target, issuer in (("/admin/users", "p"), ("/v1/report", "p"), ("/staff/pay", "q")):
         assert send(public, f"GET {target}", headers=bearer(issuer)).handler == target
     assert send(public, "GET /admin/a%2Fb", headers=bearer("p")).target == "/admin/a%2Fb"

@@ -26,7 +26,7 @@ def test_neither_a_narrower_path_nor_a_redirect_opens_a_page(
         edge.listen(listener("http", HTTP_PORT), listener("https", HTTPS_PORT, certificate))
         world = edge.mesh.world
         for line in (
-            "billing -host billing.test -path /webhook",
+            "billing -host billing.test -path /webhook -rate-limit 20/h",
             "blog -host blog.test",
             "blog -host blog.test -path /admin -jwt-provider p",
             "blog -host blog.test -path /admin/export -rate-limit 100/s",
@@ -45,3 +45,4 @@ def test_neither_a_narrower_path_nor_a_redirect_opens_a_page(
         for path in ("/refund", "/webhook/../refund", "/webhooks"):
             assert edge.request(f"https://blog.test{path}", method="POST").status == 403
         assert edge.request("https://billing.test/webhook/a%2Fb").echo["name"] == "billing"
+        assert 429 in {edge.request("https://blog.test/webhook").status for _ in range(21)}

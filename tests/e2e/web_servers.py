@@ -1,6 +1,7 @@
 """The same small site in Express, Flask and nginx, each with its default routing.
 
-A response names its handler in `x-handler`, and repeats the request's target in `x-target`.
+A response names its handler in `x-handler`, and repeats the request's target in `x-target`. The handler
+`purge` takes `/do?job=purge`.
 """
 
 from __future__ import annotations
@@ -16,18 +17,26 @@ from pathlib import Path
 from proconsul.dev.ports import free_port
 from tests.support import peers
 
-SERVERS = ("express", "flask", "nginx")
+SERVERS = ("express", "flask", "nginx", "reparser")
+"""The last one decodes a path, and then gives it to the URL parser of Node.js."""
 HANDLERS = ("/admin/users", "/v1/report", "/login", "/internal/keys", "/drop", "/staff/pay")
 STAFF_HOST = "staff.example.com"
 """It has a handler of its own, which is named after it."""
 
 _EXPRESS = """
-const [port, staff, handlers] = process.argv.slice(1);
+const [port, staff, handlers, name] = process.argv.slice(1);
 const app = require("express")();
 const handler = (name) => (request, response) =>
   response.set({ "x-handler": name, "x-target": request.originalUrl }).end();
 app.use((request, response, next) =>
   request.hostname.toLowerCase() === staff ? handler(staff)(request, response) : next());
+if (name === "reparser") app.use((request, response, next) => {
+  const [path, query] = request.url.split(/\\?(.*)/);
+  request.url = `${new URL(decodeURIComponent(path), "http://a").pathname}?${query}`;
+  next();
+});
+app.get("/do", (request, response) =>
+  handler([request.query.job].flat().includes("purge") ? "purge" : "open")(request, response));
 for (const path of JSON.parse(handlers)) app.get(path, handler(path));
 app.use(handler("open"));
 app.listen(port, "127.0.0.1");
@@ -42,6 +51,7 @@ def respond(name):
 app.before_request(lambda: respond(staff) if request.host.split(":")[0].lower() == staff else None)
 for path in json.loads(handlers):
     app.add_url_rule(path, path, lambda: respond(request.endpoint))
+app.get("/do")(lambda: respond("purge" if "purge" in request.args.getlist("job") else "open"))
 app.register_error_handler(404, lambda error: respond("open"))
 app.run(port=int(port))
 """
@@ -58,7 +68,7 @@ def web_server(name: str, folder: Path) -> Iterator[int]:
     elif name == "flask":
         command = [sys.executable, "-c", _FLASK, *arguments]
     else:
-        command = [peers.node(), "-e", _EXPRESS, *arguments]
+        command = [peers.node(), "-e", _EXPRESS, *arguments, name]
     environment = os.environ | {
         "NODE_PATH": str(peers.programs() / "node/node_modules"),
         "PYTHONPATH": str(peers.programs() / "python"),
@@ -86,6 +96,7 @@ def _nginx_config(port: int) -> str:
             server {{
                 listen 127.0.0.1:{port};
                 location / {{ {respond("open")} }}
+                location = /do {{ if ($arg_job = purge) {{ {respond("purge")} }} {respond("open")} }}
                 {" ".join(f"location ~ ^{path}/?$ {{ {respond(path)} }}" for path in HANDLERS)}
             }}
             server {{ listen 127.0.0.1:{port}; server_name {STAFF_HOST}; {respond(STAFF_HOST)} }}

@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
 from proconsul.domain.mesh.edge.binding import ListenerBinding, Referents, bind_gateway
+from proconsul.domain.mesh.edge.detours import limited_services
 from proconsul.domain.mesh.edge.protection import protected_services
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 
@@ -49,6 +50,12 @@ def rule(path: str, service: str = "a", match: str = "prefix", **filters: Any) -
 
 def with_method(method: str, plain: Json) -> Json:
     return plain | {"Matches": [match | {"Method": method} for match in plain["Matches"]]}
+
+
+def with_value(field: str, name: str, value: str, plain: Json, kind: str = "exact") -> Json:
+    """Returns the rule with a condition in the `field` "Query" or "Headers"."""
+    condition = {field: [{"Match": kind, "Name": name, "Value": value}]}
+    return plain | {"Matches": [match | condition for match in plain["Matches"]]}
 
 
 def token_of(*providers: str, **claims: str) -> Json:
@@ -90,9 +97,11 @@ def bind(*written: Json) -> tuple[Sequence[ListenerBinding], RouteInputs]:
     }
     referents = Referents(dict.fromkeys(SERVICES, "http"), jwt_providers=stored[c.JWT_PROVIDER])
     binding = bind_gateway(stored[c.API_GATEWAY]["edge"], stored[c.HTTP_ROUTE].values(), referents)
+    limited = [name for name, policy in stored[c.ROUTE_POLICY].items() if policy.rate_limit]
     return binding.listeners, RouteInputs(
         chains,
         stored[c.ROUTE_POLICY],
         stored[c.JWT_PROVIDER],
         protected_services(binding.listeners),
+        limited=limited_services(binding.listeners, limited),
     )

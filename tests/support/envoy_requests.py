@@ -60,14 +60,19 @@ def _meets(permission: Any, headers: Headers) -> bool:
 
 def select_route(host: Any, headers: Headers) -> Any:
     """Returns the first route of a virtual host that matches, or None."""
-    path = headers[":path"].partition("?")[0]
+    path, _, query = headers[":path"].partition("?")
+    first = dict(pair.partition("=")[::2] for pair in reversed(query.split("&")))
     for route in host.routes:
         match = route.match
         if match.HasField("safe_regex"):
             has_path = matches(match, path)
         else:
             has_path = path == match.path if match.path else path.startswith(match.prefix)
-        if has_path and has_headers(match.headers, headers):
+        has_query = all(
+            row.name in first and (row.present_match or matches(row.string_match, first[row.name]))
+            for row in match.query_parameters
+        )
+        if has_path and has_query and has_headers(match.headers, headers):
             return route
     return None
 

@@ -21,7 +21,7 @@ def widened_denials(findings: Findings) -> Iterator[str]:
     for label, permission, http in _permissions(findings):
         subjects: list[str] = []
         if permission.action != ALLOW or permission.jwt:
-            subjects += filter(None, [_path(http)])
+            subjects += filter(None, [http.named_path])
             subjects += ["HEAD"] if {"GET", "HEAD"} & set(http.methods or ()) == {"GET"} else []
             subjects += _headers(http, inverted=False)
         if permission.action == ALLOW:
@@ -33,8 +33,8 @@ def widened_denials(findings: Findings) -> Iterator[str]:
 def narrowed_allowances(findings: Findings) -> Iterator[str]:
     """Yields each allowance of a prefix or a regular expression."""
     for label, permission, http in _permissions(findings):
-        if permission.action == ALLOW and not http.path_exact and _path(http):
-            yield f"{label} ({_path(http)})"
+        if permission.action == ALLOW and not http.path_exact and http.named_path:
+            yield f"{label} ({http.named_path})"
 
 
 def _permissions(
@@ -49,10 +49,6 @@ def _permissions(
                         permission,
                         permission.http,
                     )
-
-
-def _path(http: IntentionHTTPPermission) -> str:
-    return "" if http.path_prefix == "/" else http.path_exact or http.path_prefix or http.path_regex
 
 
 def _headers(http: IntentionHTTPPermission, *, inverted: bool) -> Iterator[str]:

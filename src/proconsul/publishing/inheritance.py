@@ -12,15 +12,13 @@ from dataclasses import replace
 from proconsul.domain.mesh.config_entries import http_route as r
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.edge.hostnames import ANY_HOST, patterns_for
+from proconsul.domain.mesh.edge.open_paths import JWT, RATE_LIMIT, TURNED_OFF
 from proconsul.domain.mesh.edge.paths import normalize_path
 from proconsul.domain.mesh.spellings import fold_path
 from proconsul.publishing.changes import StoredEntries, foreign_entry
 from proconsul.publishing.listeners import HTTPS
 from proconsul.publishing.routes import (
     INHERITED,
-    JWT,
-    RATE_LIMIT,
-    TURNED_OFF,
     RouteOptions,
     SiteRoute,
     edge_routes,

@@ -42,6 +42,7 @@ class Placement:
     silent: Set[str] = frozenset()
     protocol: str = "http"
     """The protocol to assume for a `tcp` service. A branch keeps that of `services add` to itself."""
+    has_native_instances: bool = False
 
 
 def locate(client: Client, primary: Client, service: str, datacenter: str) -> Placement:
@@ -72,6 +73,7 @@ def locate(client: Client, primary: Client, service: str, datacenter: str) -> Pl
         claimants={name for name, rows in claims.items() if rows},
         silent=(known | trusted) - found.keys() - claims.keys() if not homes else set(),
         protocol=_own_protocol(reader, service, homes - members),
+        has_native_instances=any(not row.service.kind for rows in found.values() for row in rows),
     )
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.edge.binding import backends_of, gateways_of
+from proconsul.domain.mesh.edge.open_paths import JWT, RATE_LIMIT
 from proconsul.publishing import certificates, listeners, routes
 from proconsul.publishing.backends import (
     SiteBackend,
@@ -21,7 +22,15 @@ from proconsul.publishing.backends import (
     services_behind,
 )
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
-from proconsul.publishing.changes import PlannedWrite, StoredEntries, delete, foreign_entry, put
+from proconsul.publishing.changes import (
+    ALL_PATHS,
+    IntentionChange,
+    PlannedWrite,
+    StoredEntries,
+    delete,
+    foreign_entry,
+    put,
+)
 from proconsul.publishing.inheritance import narrower_routes, with_protection
 from proconsul.publishing.intentions import plan_intentions, plan_narrowing
 from proconsul.publishing.placement import Placement
@@ -89,9 +98,21 @@ def plan_publication(
         plan.routes.append(route)
         backends.add(backend)
     plan.backend += plan_backends(backends, request.protocol, placement.protocol, stored)
-    plan.backend += plan_intentions(request.service, stored.after(plan.writes))
+    intentions = list(plan_intentions(request.service, stored.after(plan.writes)))
+    if placement.has_native_instances:
+        _require_whole(request.service, intentions)
+    plan.backend += intentions
     _add_certificates(plan, request, stored, ask_consent)
     return plan
+
+
+def _require_whole(service: str, intentions: Iterable[IntentionChange]) -> None:
+    """A native service authorizes connections, so an intention with paths would deny all of them."""
+    if any(row.service == service and row.paths != (ALL_PATHS,) for row in intentions):
+        raise CommandError(
+            f"{service} has native instances, which cannot limit the edge to a -path: give them sidecars,"
+            f" or admit all paths with `proconsul intention create -replace {EDGE_SERVICE} {service}`"
+        )
 
 
 def _add_route(
@@ -105,7 +126,7 @@ def _add_route(
     # The policy comes first, so that the route never runs without its limit.
     writes = [*routes.plan_policy(route.name, options, stored), *routes.plan_route(route, stored)]
     plan.gateway += writes
-    for flag, origin in ((routes.JWT, route.jwt_origin), (routes.RATE_LIMIT, route.limit_origin)):
+    for flag, origin in ((JWT, route.jwt_origin), (RATE_LIMIT, route.limit_origin)):
         if writes and origin == routes.INHERITED:
             plan.notes.append(
                 f"{route.url} inherits -{flag} from a wider path. To remove it, publish this path"

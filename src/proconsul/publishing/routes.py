@@ -25,6 +25,7 @@ from proconsul.domain.mesh.config_entries.route_policy import (
 )
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.binding import gateways_of
+from proconsul.domain.mesh.edge.open_paths import JWT, RATE_LIMIT
 from proconsul.publishing.changes import (
     MARK,
     EntryChange,
@@ -39,11 +40,7 @@ from proconsul.publishing.listeners import HTTPS
 from proconsul.util.command_errors import CommandError
 
 REVISION_HEADER = "x-route-revision"
-JWT = "jwt-provider"
-RATE_LIMIT = "rate-limit"
-"""The keys in a route's metadata for the origin of these settings. A given value has no such key."""
 INHERITED = "inherited"
-TURNED_OFF = "none"
 _CORS = RouteCORS(
     allow_methods=["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"],
     allow_headers=["Authorization", "Content-Type"],

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
-from proconsul.domain.mesh.edge.binding import Referents, RouteEntry, bind_checked, check_route
+from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
+from proconsul.domain.mesh.edge.binding import (
+    Referents,
+    RouteEntry,
+    backends_of,
+    bind_checked,
+    check_route,
+)
 from proconsul.domain.mesh.edge.derived import route_referents
+from proconsul.domain.mesh.edge.open_paths import TURNED_OFF, open_paths
 from proconsul.domain.mesh.edge.precedence import (
     EdgeRequest,
     RouteTable,
@@ -40,6 +48,25 @@ def side_effects(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[
         if isinstance(write, IntentionChange) and write.widened_for
     )
     return sorted(faults)
+
+
+def open_path_warnings(stored: StoredEntries, names: Container[str]) -> list[str]:
+    """Describes the narrower paths without protection, if one of the two routes has one of these names.
+
+    Raises `ApiError`.
+    """
+    limited = {row.name for row in stored.all(RoutePolicyConfigEntry) if row.rate_limit}
+    checked = [
+        check_route(entry, Referents(dict.fromkeys(backends_of(entry), "http")))
+        for entry in stored.all(kinds.HTTPRouteConfigEntry)
+    ]
+    warnings = {
+        f"the {row.route.KIND} {row.route.name} {row.predicate}"
+        for gateway in stored.all(kinds.APIGatewayConfigEntry)
+        for row in open_paths(bind_checked(gateway, checked, Referents({})).listeners, limited)
+        if row.route.name in names or row.wider in names
+    }
+    return sorted(warnings)
 
 
 def _generated(stored: StoredEntries) -> dict[str, SiteRoute]:
@@ -75,9 +102,7 @@ def _open_parts(
     """Finds narrower paths of the same service that are open at any host, unless that was asked for."""
     own = SiteBackend.named(route.backend, stored)
     opened = [
-        row
-        for row in others
-        if row.jwt_origin == routes.TURNED_OFF and is_within(row.path, route.path)
+        row for row in others if row.jwt_origin == TURNED_OFF and is_within(row.path, route.path)
     ]
     for other in others:
         if other.jwt_providers or not is_within(other.path, route.path):

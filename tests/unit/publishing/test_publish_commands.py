@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 from collections.abc import Iterator
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -69,8 +70,16 @@ class Operator:
 @pytest.fixture(scope="module")
 def agent() -> Iterator[DevAgent]:
     with running_agent({"default_intention_policy": "deny"}) as running:
-        native = [{"Service": name, "Connect": {"Native": True}} for name in ("web", "api")]
-        for service in ({"Service": "edge", "Kind": "api-gateway"}, *native):
+        sidecars = [
+            {
+                "Service": f"{name}-proxy",
+                "Kind": "connect-proxy",
+                "Proxy": {"DestinationServiceName": name},
+            }
+            for name in ("web", "api")
+        ]
+        native = {"Service": "native", "Connect": {"Native": True}}
+        for service in ({"Service": "edge", "Kind": "api-gateway"}, *sidecars, native):
             body = {"Node": "n1", "Address": "127.0.0.1", "Service": service | {"Port": 1}}
             running.client.catalog.register(body=body)
         yield running
@@ -241,6 +250,33 @@ def test_a_path_inherits_from_an_operators_wildcard_but_never_without_its_claims
     assert "cannot inherit its claims" in operator.refused(f"{line} /admin/x")
     operator.run(f"{line} /staff/x")
     assert _protection(operator, "staff~x") == (True, 0)
+
+
+def test_an_operators_narrower_route_is_reported_whichever_comes_first(
+    operator: Operator, agent: DevAgent, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def warnings(path: str, **fields: Any) -> str:
+        file = tmp_path / "route.json"
+        file.write_text(
+            json.dumps(route("own", rule(path, "web"), Hostnames=["a.shop.test"], **fields))
+        )
+        assert main(["config", "write", "-http-addr", agent.address, str(file)]) == 0
+        return capsys.readouterr().err
+
+    protect = _open_site(operator)
+    assert not warnings("/admin/export")
+    output = operator.run(f"{protect} -rate-limit 5/s")
+    assert "own serves a part of a path of a.shop.test~admin without its JWT" in output
+    [remaining] = warnings("/ADMIN/export", Meta={"jwt-provider": "none"}).splitlines()
+    assert "without its rate limit" in remaining
+    assert not warnings("/admins")
+
+
+def test_a_path_of_a_native_service_needs_an_operators_intention(operator: Operator) -> None:
+    line = f"publish native -host a.test -path /api {operator.files('a.test')}"
+    assert "intention create -replace edge native" in operator.refused(line)
+    operator.client.intention.put(source="edge", destination="native", action="allow")
+    operator.run(line)
 
 
 def _admitted(operator: Operator, service: str) -> list[str]:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
-from proconsul.client import calls
+from proconsul.cli.mesh.primary import in_primary
+from proconsul.client import Client, calls
 from proconsul.client.call import required
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
@@ -66,6 +69,18 @@ def write(parsed: Parsed) -> None:
     if warning := response.headers.get("x-proconsul-warning"):
         err(f"Warning: {printable(warning)}")
     note_spared(restricted, entry.name)
+    if entry.kind in ("http-route", "route-policy"):
+        _warn_of_open_paths(client, entry.name)
+
+
+def _warn_of_open_paths(client: Client, route: str) -> None:
+    from proconsul.publishing.changes import StoredEntries
+    from proconsul.publishing.side_effects import open_path_warnings
+
+    # The write itself has succeeded, and `status` has the same warning.
+    with suppress(CommandError, ProconsulError):
+        for warning in open_path_warnings(StoredEntries(in_primary(client)), [route]):
+            err(f"Warning: {printable(warning)}")
 
 
 def _view(entry: ConfigEntry) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from proconsul.publishing.planner import (
 )
 from proconsul.publishing.rollout import Rollout, apply_all
 from proconsul.publishing.routes import RouteOptions
-from proconsul.publishing.side_effects import side_effects
+from proconsul.publishing.side_effects import open_path_warnings, side_effects
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
@@ -107,6 +107,9 @@ def publish(parsed: Parsed) -> None:
         ask_consent = cache(_mention_terms if parsed["dry-run"] else _ask_consent)
         plan = plan_publication(request, placement, stored, ask_consent)
         _check_side_effects(parsed, plan.writes, stored)
+        names = {route.name for route in plan.routes}
+        for warning in open_path_warnings(stored.after(plan.writes), names):
+            out(f"==> Warning: {warning}")
     for note in plan.notes:
         out(f"==> {note}")
     if parsed["dry-run"]:

@@ -1,4 +1,4 @@
-"""How intentions, JWTs and rate limits read paths, hosts, methods and the names of headers (ADR 78).
+"""How intentions, JWTs and rate limits read paths, queries, hosts, methods and the names of headers (ADR 78).
 
 Proxies pass requests on unchanged, and applications differ in how they decode them. So a restriction
 covers every spelling that some application takes for its subject. An allowance covers only the spelling
@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 from itertools import product
-from urllib.parse import unquote
+from urllib.parse import unquote, unquote_plus
 
 from proconsul.domain.golang.regexp import SIZE_MAX, compile_regexp
 
@@ -22,33 +22,41 @@ SPELLED_CHARS_MAX = 256
 WORD_BREAKS_MAX = 8
 """A header's name has two spellings for each `-` or `_`. With more of them, not all are listed."""
 HOST_HEADERS = ("host", ":authority")
+PATH_HEADERS = ("path_info", "script_name")
+"""gunicorn lets a caller on its own host, such as a sidecar, change the path with these headers."""
 
 _PERCENT = "%(25)*"  # A proxy and the application behind it may both decode.
 _HIDDEN_SLASH = rf"\\|{_PERCENT}(2f|5c)"
 _SLASH = f"(/|{_HIDDEN_SLASH})"
-_DOT = rf"(\.|{_PERCENT}2e)"
+_LINE_BREAK = f"{_PERCENT}0[9ad]"
+"""Also a tab. Parsers of URLs drop these anywhere, and nginx may have decoded the path for them."""
+_DOT = rf"(({_LINE_BREAK})*(\.|{_PERCENT}2e))"
 _DISCARDED = f"(([^?]*{_SLASH}{_DOT})?{_DOT})?"
 """Nothing, `.`, or anything up to a `..`. No regular expression can count how many segments that removes."""
 _BLANKS = f"({_PERCENT}([01][0-9a-f]|20))*"
-_SEPARATOR = f"({_DISCARDED}{_BLANKS}((;|{_PERCENT}3b)[^/?]*)?{_SLASH})"
-_AUTHORITY = r"([/\\]{2,}[^/?]*)?"  # Parsers of URLs read `//x/admin` as `/admin` at the host x.
+_EMPTY_SEGMENT = f"{_BLANKS}((;|{_PERCENT}3b)[^/?]*)?{_SLASH}"
+_SEPARATOR = f"({_DISCARDED}{_EMPTY_SEGMENT})"
+_AUTHORITY = f"({_SEPARATOR}+{_EMPTY_SEGMENT}{_SEPARATOR}*[^/?]*)*"
+"""Parsers of URLs read `//x/admin` as `/admin` at the host x, also if decoding has created the `//`."""
 _PATH_END = f"{_BLANKS}(([;?]|{_PERCENT}(00|23|3[bf])).*)?"
 """White space, which applications trim, and the characters at which they may cut a path."""
 _SEGMENT_END = f"({_BLANKS}{_SLASH}.*|{_PATH_END})"
-_MALFORMED = rf"\s|{_PERCENT}[0-9a-f]?{_PERCENT}(3[0-9]|[46][1-6])"
+_MALFORMED = rf"\s|{_PERCENT}[0-9a-f]?{_PERCENT}(0[9ad]|3[0-9]|[46][1-6])"
 """White space, which parsers drop anywhere, or an escape with an escaped digit, such as `%%361` for `a`."""
 _UNREADABLE = f"[^?]*([^!-~]|{_MALFORMED}).*"
 """No client encodes a URL in this way, so such a path counts as every restricted one."""
+_NEEDLESS_ESCAPE = "%(2[de]|3[0-9]|[46][1-9a-f]|5[0-9af]|7[0-9ae])"
+_FOREIGN_CASES = {"i": "\u0130\u0131", "k": "\u212a", "s": "\u017f"}
+"""Unicode's case mappings turn these into ASCII letters."""
 
 ANY_TEXT = "(?s).*"
 """Older Envoys read values as UTF-8. There, other bytes match no pattern, not even this one."""
 UNRESOLVED_PATH = rf"(?i)[^?]*({_SLASH}{_DOT}{{1,2}}{_SEGMENT_END}|(\\|{_MALFORMED}).*)"
 """Paths with a dot segment in any spelling, a backslash, or a malformed part."""
-UNUSUAL_PATH = (
-    f"{UNRESOLVED_PATH}|{_UNREADABLE}"
-    "|[^?]*(//|;|%(2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae])).*"
-)
-"""Also those with an empty segment, a parameter, an escaped slash, or an escape that no URL needs."""
+UNNORMALIZED_PATH = f"{UNRESOLVED_PATH}|[^?]*(//|%2f|%5c|{_NEEDLESS_ESCAPE}).*"
+"""Also those with an empty segment, an escaped slash, or an escape that no URL needs."""
+UNUSUAL_PATH = f"{UNNORMALIZED_PATH}|{_UNREADABLE}|[^?]*(;|%3b|{_LINE_BREAK}).*"
+"""Also those with a parameter, a line break, or bytes outside of ASCII."""
 VALID_HOST = r"(([\w~-]+\.)*[\w~-]*|\[[0-9A-Fa-f:.]+\])(:[0-9]*)?"
 """All parsers find the same name in such a value."""
 
@@ -69,17 +77,76 @@ def path_spellings(path: str, *, is_prefix: bool) -> str:
     return f"(?i){_AUTHORITY}{''.join(map(_character_spellings, stem))}{end}|{_UNREADABLE}"
 
 
+def spellings_before_rewrite(path: str, rewrite: str) -> str:
+    """Returns a pattern that covers all paths which may become this one if `rewrite` replaces a prefix.
+
+    They have its last segment, unless the rewrite may supply a part of that.
+    """
+    name = fold_path(path).rstrip("/").rpartition("/")[2][:SPELLED_CHARS_MAX]
+    *directories, partial_name = rewrite.lower().split("/")
+    is_plain = re.fullmatch(r"[\w/.-]*", rewrite, re.ASCII)
+    if not is_plain or name in directories or (partial_name and name.startswith(partial_name)):
+        return ".*"
+    return f"(?i)[^?]*{''.join(map(_character_spellings, name))}.*|{_UNREADABLE}"
+
+
 @lru_cache(256)
 def _character_spellings(character: str) -> str:
     if character in "/\\":
         return f"{_SEPARATOR}+"
-    escapes = sorted(
-        case.encode(errors="surrogateescape").hex("%").replace("%", _PERCENT)
-        for case in {character, character.lower(), character.upper()}
-    )
+    lower = character.lower()
+    escapes = _escapes(character, lower, character.upper(), *_FOREIGN_CASES.get(lower, ""))
     is_literal = "!" <= character <= "~" and character != "?"
     literal = f"{re.escape(character)}|" if is_literal else ""
-    return f"({literal}{_PERCENT}({'|'.join(escapes)}))"
+    return f"({_LINE_BREAK})*({literal}{escapes})"
+
+
+def _escapes(*characters: str) -> str:
+    codes = sorted({each.encode(errors="surrogateescape").hex("%") for each in characters})
+    return f"%({'|'.join(codes)})".replace("%", _PERCENT)
+
+
+def parameter_spellings(name: str, value: str | None = None) -> str:
+    """Returns the pattern for the targets in whose query an application may find a parameter.
+
+    Both arguments are written as in a URL. Without `value`, any value matches.
+    """
+    end = "([=&;].*)?"
+    if value:
+        is_whole = len(unquote_plus(value)) <= SPELLED_CHARS_MAX
+        end = f"={_query_spellings(value, any_case=False)}{'([&;].*)?' if is_whole else '.*'}"
+    elif value is not None:
+        end = "=?([&;].*)?"
+    return rf"(?i)[^?]*\?(.*[&;])?{_parameter_name(name)}{end}"
+
+
+def repeated_parameters(names: Iterable[str]) -> str:
+    """Returns the pattern for the targets with one of them twice. Envoy reads the first, and PHP the last."""
+    twice = "|".join(f"{name}([=&;].*)?[&;]{name}" for name in map(_parameter_name, names))
+    return rf"(?i)[^?]*\?(.*[&;])?({twice})([=&;].*)?"
+
+
+def unusual_parameters(names: Iterable[str]) -> str:
+    """Returns the pattern for the targets that repeat one of them, or whose query has a needless escape."""
+    return rf"{repeated_parameters(names)}|[^?]*\?.*{_NEEDLESS_ESCAPE}.*"
+
+
+def _parameter_name(name: str) -> str:
+    """The name counts in any case for nginx, and with an index such as `[0]` for Express and PHP."""
+    is_whole = len(unquote_plus(name)) <= SPELLED_CHARS_MAX
+    rest = rf"((\[|{_PERCENT}5b)[^=&]*)?" if is_whole else "[^=&]*"
+    return _query_spellings(name, any_case=True) + rest
+
+
+def _query_spellings(written: str, *, any_case: bool) -> str:
+    pattern = ""
+    for character in unquote_plus(written, errors="surrogateescape")[:SPELLED_CHARS_MAX]:
+        literal = re.escape(character.replace(" ", "+")) if character.isascii() else "[^!-~]+"
+        if any_case:
+            pattern += f"({literal}|{_escapes(character, character.swapcase())})"
+        else:
+            pattern += f"((?-i:{literal})|{_escapes(character)})"
+    return pattern
 
 
 def traversals(prefix: str) -> str:

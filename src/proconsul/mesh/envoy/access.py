@@ -57,6 +57,16 @@ class ServiceAccess(Struct, frozen=True):
         grants = (self.others, *self.sources.values())
         return any(map(allows_something, grants)) or any(part.admits_anybody for part in parts)
 
+    @property
+    def depends_on_paths(self) -> bool:
+        """True if a permission of some caller applies to only a part of all paths."""
+        grants = (self.others, *self.sources.values())
+        rules = (rule.http for grant in grants if grant is not True for rule in grant or ())
+        parts = (*self.peers.values(), *self.datacenters.values())
+        return any(http and http.named_path for http in rules) or any(
+            part.depends_on_paths for part in parts
+        )
+
     def admits(self, service: str) -> bool:
         """Returns True if `sources` and `others` allow some request of a service."""
         if service in self.sources:

@@ -23,7 +23,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
-from proconsul.domain.mesh.spellings import header_twins
+from proconsul.domain.mesh.spellings import PATH_HEADERS, header_twins
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.resources import pack
@@ -43,10 +43,14 @@ def remove_twins(message: Route | VirtualHost) -> None:
     """
     added = (option.header.key for option in message.request_headers_to_add)
     removed = message.request_headers_to_remove
-    names = {*added, *removed}
+    removed.extend(bounded_twins({*added, *removed}))
+
+
+def bounded_twins(names: Collection[str]) -> list[str]:
+    """Returns the twins of the names of headers. Raises ValueError if they are too many for a route."""
     if any(count > TWINS_MAX for count in accumulate(len(header_twins(name)) for name in names)):
-        raise ValueError("change fewer request headers, or use names with fewer dashes")
-    removed.extend(header_twins(*names))
+        raise ValueError("change or compare fewer request headers, or use names with fewer dashes")
+    return header_twins(*names)
 
 
 def remove_claims(route: Route, names: Collection[str]) -> None:
@@ -72,6 +76,8 @@ def remove_forged_headers(host: VirtualHost, access: ServiceAccess) -> None:
     verified = claim_headers(access.providers)  # The proxy's own filter replaces these.
     twins = header_twins(forwarding.CLIENT_CERT, *verified, *access.claims.headers)
     host.request_headers_to_remove.extend((_CALLER, *twins))
+    if access.depends_on_paths:
+        host.request_headers_to_remove.extend(PATH_HEADERS)
     if not (unverified := set(access.claims.headers) - verified):
         return
     trusting = deepcopy(host.routes[-1])

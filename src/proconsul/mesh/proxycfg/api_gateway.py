@@ -6,7 +6,7 @@ certificate, therefore keeps its previous version until everything for the next 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -24,9 +24,12 @@ from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.route_policy import ROUTE_POLICY
 from proconsul.domain.mesh.config_entries.status import EntryStatus
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
 from proconsul.domain.mesh.edge.tokens import provider_choices
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.edge.certificates import CertificateEntry, CertificateFileState
+from proconsul.mesh.envoy.edge.consul_sidecars import LiteralRules
 from proconsul.mesh.envoy.edge.gateway import APIGatewaySnapshot
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 from proconsul.mesh.envoy.registrations import binds_of
@@ -36,6 +39,7 @@ from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.mesh.proxycfg.upstreams import Upstreams
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 PROVIDERS_LINGER_S = 60.0
@@ -83,12 +87,34 @@ def api_gateway_snapshot(
             policies=route_policies,
             providers=providers,
             recent_choices=recent - choices,
+            literal_rules=dict(_literal_rules(name, chains.values(), trust.branches, inputs)),
         ),
         upstreams=upstreams,
         certificates=list(_certificates(entry, agent, inputs)),
         envoy_version=inputs.envoy_version,
         thumbprints=thumbprints_of(acme_entries.values()),
     )
+
+
+def _literal_rules(
+    gateway: str,
+    chains: Iterable[CompiledDiscoveryChain],
+    branches: Container[str],
+    inputs: ProxyInputs,
+) -> Iterator[tuple[str, LiteralRules]]:
+    """Reads intentions only for the services that may have a sidecar of Consul. No branch has one."""
+    for target in (target for chain in chains for target in (chain.targets or {}).values()):
+        if target.peer or target.datacenter in branches:
+            continue
+        found = inputs.get(fetch.instances, target.service, target.datacenter, target.subset, True)
+        if found is None or found.may_run_consul:
+            access = inputs.get(_access, target.service)
+            yield go_lower(target.service), LiteralRules.of(access, gateway)
+
+
+async def _access(query: ProxyQuery, service: str) -> ServiceAccess:
+    query.make_optional()  # The gateway's token may lack `intention:read`.
+    return await fetch.access(query, service, default_allows=False)
 
 
 def _certificates(

@@ -13,6 +13,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul import CONSUL_VERSION
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.catalog import types as catalog
@@ -86,6 +87,8 @@ class Instances(Struct, frozen=True):
     """The hosts of the sidecars that transparent proxies may dial one by one."""
     peer: str = ""
     """Set if a prepared query has found the instances in a cluster peer."""
+    may_run_consul: bool = False
+    """True if a node does not report the version that our agents do, so Consul may configure its proxy."""
 
     @property
     def is_healthy(self) -> bool:
@@ -388,6 +391,9 @@ def _instances(
         terminating=terminating,
         virtual=virtual,
         dialed_directly=direct,
+        may_run_consul=any(
+            (node.node.meta or {}).get("consul-version") != CONSUL_VERSION for node in nodes
+        ),
     )
 
 

@@ -108,6 +108,13 @@ def test_both_commands_name_the_same_fault(site: PublishedSite, entry: Json, cau
         ([gateway(name="idle")], ["edge-no-instance"]),
         ([shop_route(name="deep", Hostnames=["a.b.shop.test"])], ["edge-host-uncovered"]),
         ([shop_route(name="again")], ["~edge-route-shadowed"]),
+        (
+            [
+                {"Kind": "route-policy", "Name": "shop", "RateLimit": {"Requests": 1}},
+                shop_route(rule("web", prefix="/export"), name="export"),
+            ],
+            ["~edge-path-open"],
+        ),
         ([{"Kind": "route-policy", "Name": "typo"}], ["~edge-policy-unused"]),
         ([{"Kind": "gateway-policy", "Name": "typo"}], ["~edge-policy-unused"]),
         (

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from itertools import product
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 import pytest
 
@@ -17,9 +17,9 @@ from proconsul.mesh.envoy.access import access_of
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.routes import virtual_hosts
 from proconsul.mesh.envoy.rbac import rules
-from tests.support.edge_routes import Json, bind, route, rule, token_of
+from tests.support.edge_routes import Json, bind, route, rule, token_of, with_value
 from tests.support.envoy_requests import has_headers, meets_rules, request, select_route
-from tests.support.spellings import host_spellings_of, spellings_of
+from tests.support.spellings import host_spellings_of, query_spellings_of, spellings_of
 
 DECODING_STEPS: tuple[Callable[[str], str], ...] = (
     lambda path: unquote(path).lower(),
@@ -27,14 +27,26 @@ DECODING_STEPS: tuple[Callable[[str], str], ...] = (
     lambda path: re.sub(";[^/]*", "", path),
     lambda path: posixpath.normpath("/" + path.lstrip("/")),
     str.strip,
+    # A parser of URLs drops tabs and line breaks, and then a host and a query.
+    lambda path: re.sub(r"^//[^/?#]*|[?#].*", "", re.sub(r"[\t\r\n]", "", path)),
 )
 LIMIT = {"Kind": "route-policy", "Name": "own", "RateLimit": {"Requests": 1}}
-ORDINARY = ("/a/c%2Fb", "/a//c", "/x/../y", "/x/a/b", "/a;v=1/c", "/public/x/../y", "/?to=/../a/b")
+ORDINARY = (
+    "/a/c%2Fb",
+    "/a//c",
+    "/x/../y",
+    "/x/a/b",
+    "/a;v=1/c",
+    "/public/x/../y",
+    "/?to=/../a/b",
+    "/x%0Ay",
+    "/x/../y/a/b",
+)
 
 
 def readings(target: str) -> set[str]:
-    """Returns what a parser, and then any sequence of decoding steps, makes of a target."""
-    found = new = {target.partition("?")[0], urlsplit(target.replace("\\", "/")).path}
+    """Returns what any sequence of decoding steps makes of a target."""
+    found = new = {target.partition("?")[0]}
     while new := {step(path) for path in new for step in DECODING_STEPS} - found:
         found |= new
     return found
@@ -99,6 +111,58 @@ def test_a_jwt_or_a_limit_covers_all_spellings_of_its_path_and_no_other(
     assert unprotected(host, *aliases, *ORDINARY) == list(ORDINARY)
 
 
+@pytest.mark.parametrize("has_token", [True, False])
+def test_a_jwt_or_a_limit_covers_all_spellings_of_its_query(has_token: bool) -> None:
+    own = route(
+        "own", with_value("Query", "do", "drop", rule("/a", JWT=token_of(*"p" * has_token)))
+    )
+    host = gateway(own, route("open", rule("/")), *[LIMIT] * (not has_token))
+    ordinary = ["/a?do=drops", "/a?undo=drop", "/a?do=x&do=%79", "/b?do=%64rop"]
+    aliases = (f"/a?{query}" for query in query_spellings_of("do", "drop"))
+    assert unprotected(host, *aliases, *ordinary) == ordinary
+
+
+def test_neither_a_second_value_nor_an_underscore_leads_past_a_jwt() -> None:
+    protected = rule("/", JWT=token_of("p"))
+    targets = ("/?do=show&do=drop", "/?do=%64rop", "/?do=show&to=%2F")
+    for own, opened in (
+        (with_value("Query", "do", "d.*", protected, "regex"), rule("/")),
+        (protected, with_value("Query", "do", "show", rule("/"))),
+    ):
+        assert unprotected(gateway(route("own", own), route("open", opened)), *targets) == [
+            targets[-1]
+        ]
+    host = gateway(route("r", with_value("Headers", "x-role", "admin", protected), rule("/")))
+    for role, status in (("admin", 404), ("guest", 0)):
+        assert select_route(host, request() | {"x_role": role}).direct_response.status == status
+
+
+@pytest.mark.parametrize(
+    ("rewrite", "limited", "free"),
+    [
+        ("", "/v1/LOGIN", ["/v1/x"]),
+        ("/v1/", "/login", ["/x"]),
+        ("/v1/log", "/in", []),
+        ("/v1/%6c", "/ogin", []),
+    ],
+)
+def test_a_limit_counts_the_requests_that_another_backend_leads_to_its_service(
+    rewrite: str, limited: str, free: list[str]
+) -> None:
+    to_a = {
+        "Match": {"HTTP": {"PathPrefix": "/"}},
+        "Destination": {"Service": "a", "PrefixRewrite": rewrite},
+    }
+    entries = (
+        LIMIT,
+        route("own", rule("/v1/login"), Hostnames=["billing.test"]),
+        route("open", rule("/", "b"), Hostnames=["blog.test"]),
+        {"Kind": "service-router", "Name": "b", "Routes": [to_a]},
+    )
+    *_, blog = virtual_hosts(Assembly(), "80", *bind(*entries))
+    assert unprotected(blog, limited, *free) == free
+
+
 def test_an_allowance_is_never_widened(aliases: list[str]) -> None:
     inside = ["/public/x", "/public/x/../y", "/public/./a%2Fb", "/public/a..b?to=/../.."]
     targets = (*aliases, "/PUBLIC/x", "//public/x", "/publicx/../y", *inside)
@@ -132,8 +196,13 @@ def test_a_regular_expression_keeps_its_meaning_and_refuses_only_ambiguity_near_
 
 @pytest.mark.parametrize(
     ("prefix", "denied", "other"),
-    [("/über", "/%C3%9Cber", "/uber"), ("//", "//x", "/x"), ("/a" * 300, "/A" * 300, "/a//a")],
-    ids=["non-ascii", "slashes", "long"],
+    [
+        ("/über", "/%C3%9Cber", "/uber"),
+        ("/k", "/%E2%84%AA", "/x"),
+        ("//", "//x", "/x"),
+        ("/a" * 300, "/A" * 300, "/a//a"),
+    ],
+    ids=["non-ascii", "kelvin", "slashes", "long"],
 )
 def test_an_unusual_denial_covers_only_its_own_paths(prefix: str, denied: str, other: str) -> None:
     assert allowed(denial({"PathPrefix": prefix}), denied, other) == [other]

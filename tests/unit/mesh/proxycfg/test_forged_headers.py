@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 
+from proconsul import CONSUL_VERSION
 from proconsul.domain.catalog import types as c
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.mesh.envoy.assembly import Assembly
@@ -25,9 +27,15 @@ from tests.interop.peer_callers_support import DOMAIN, Authority, Exporter
 from tests.interop.test_envoy_branch_callers import TILLS, uri_of, use_terminating_gateway
 from tests.support import intention_model
 from tests.support.edge_routes import bind, gateway, provider, route, rule
-from tests.support.envoy_requests import matches, meets_rules, removed_headers, request
+from tests.support.envoy_requests import (
+    matches,
+    meets_rules,
+    removed_headers,
+    request,
+    select_route,
+)
 from tests.support.extension_entries import authz, defaults
-from tests.support.mesh_in_memory import MeshInMemory, settle, sidecar
+from tests.support.mesh_in_memory import READS_ALL, MeshInMemory, settle, sidecar
 from tests.support.proxy_support import running_agent
 from tests.support.simulation.envoy_rules import decode, settings
 
@@ -63,6 +71,64 @@ async def test_a_sidecar_accepts_claims_only_from_an_api_gateway() -> None:
         mesh.write("api-gateway", "edge", **gateway({}))
         assert await removed("edge") & {"payload-p", "payload_p"} == {"payload_p"}
         assert await removed("edge2") >= {"payload-p", "payload_p"}
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("prefix", ["/", "/public"])
+async def test_no_header_changes_the_path_if_an_intention_depends_on_it(prefix: str) -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        mesh.write("service-defaults", "db", Protocol="http")
+        permissions = [{"Action": "allow", "HTTP": {"PathPrefix": prefix}}]
+        mesh.write(
+            "service-intentions", "db", Sources=[{"Name": "web", "Permissions": permissions}]
+        )
+        mesh.set_token("db")
+        mesh.register(sidecar("db", "disk"))
+        newest = mesh.serve(scope, "db")
+        await settle()
+    removed = removed_headers(hosts_of(newest["db"])["local_app"], call_of("web"))
+    assert ("script_name" in removed) == (prefix == "/public")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("version", "action", "refused"),
+    [
+        (CONSUL_VERSION, "deny", []),
+        ("1.16.4", "allow", ["/x/../a/b"]),
+        ("1.16.4", "deny", ["/x/../a/b", "//a/b", "/a%2Fb", "/%61/b"]),
+    ],
+)
+async def test_a_sidecar_of_consul_gets_no_spelling_that_its_intentions_misread(
+    version: str, action: str, refused: list[str]
+) -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        mesh.write("service-defaults", "db", Protocol="http")
+        http = {"PathPrefix": "/a/b", "Header": [{"Name": "x-debug", "Present": True}]}
+        source = {"Name": "*", "Permissions": [{"Action": action, "HTTP": http}]}
+        mesh.write("service-intentions", "db", Sources=[source])
+        mesh.write("api-gateway", "edge", **gateway({}))
+        mesh.write("http-route", "r", **route("r", rule("/", "db")))
+        mesh.set_policy("edge", f'{READS_ALL} mesh = "read"')
+        mesh.set_token("edge", "edge")
+        mesh.register(c.NodeService(c.API_GATEWAY, "edge", "edge"))
+        instance = c.RegisterRequest(
+            node="n",
+            address="10.9.0.2",
+            node_meta={"consul-version": version},
+            service=sidecar("db"),
+        )
+        mesh.apply(MessageType.REGISTER, instance)
+        newest = mesh.serve(scope, "edge")
+        await settle()
+    host = hosts_of(newest["edge"])["80"]
+    paths = ("/x/../a/b", "//a/b", "/a%2Fb", "/%61/b", "/caf%C3%A9;v=1?to=//")
+    assert [
+        path for path in paths if not select_route(host, request(path)).route.cluster
+    ] == refused
+    assert ("x_debug" in removed_headers(host, request())) == bool(refused)
 
 
 @pytest.mark.virtual_time
@@ -143,13 +209,13 @@ def test_not_even_a_trusted_proxy_passes_twins_or_a_malformed_host(
         manager = settings(chain.filters[0])
         removed = {
             name
-            for name in ("x_forwarded-for", "x_real_ip", "api_key")
+            for name in ("x_forwarded-for", "x_real_ip", "script_name", "api_key")
             for row in settings(manager.early_header_mutation_extensions[0]).mutations
             if (
                 row.remove == name if row.remove else matches(row.remove_on_match.key_matcher, name)
             )
         }
-        assert removed == {"x_forwarded-for", "x_real_ip"}
+        assert removed == {"x_forwarded-for", "x_real_ip", "script_name"}
         refusals = settings(manager.http_filters[-2]).rules
         assert meets_rules(refusals, request(host="shop.example.com:@evil.test"))
         assert not meets_rules(refusals, request(host="Shop.example.com:443"))

@@ -83,6 +83,16 @@ SHADOWED = Cause(
     "A match of a route gets no requests, because an older route has the same host and conditions.",
     investigate(f"change or delete one of the two. {_READ}"),
 )
+OPEN_PATH = Cause(
+    "edge-path-open",
+    Component.CONFIGURATION,
+    Severity.WARNING,
+    "A route serves a part of a protected path without its JWT or its rate limit.",
+    investigate(
+        "give it the same protection. If `proconsul services publish` has written it, repeat that"
+        f" command instead of editing it. {_READ}"
+    ),
+)
 UNBOUND = Cause(
     "edge-route-unbound",
     Component.CONFIGURATION,

@@ -51,6 +51,13 @@ class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
     methods: list[str] | None = None
 
     @property
+    def named_path(self) -> str:
+        """The path, prefix or expression. It is empty if the permission applies to all paths."""
+        if self.path_prefix == "/":
+            return ""
+        return self.path_exact or self.path_prefix or self.path_regex
+
+    @property
     def is_understood(self) -> bool:
         """False if a matcher is empty. Servers refuse those, so it had a field that we do not know."""
         return any(

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from proconsul.domain.mesh import spellings
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
-from proconsul.domain.mesh.edge.paths import literal_start
+from proconsul.domain.mesh.edge.paths import path_start
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, SharedLimit
 from proconsul.domain.mesh.edge.protection import services_of, token_of
 
@@ -39,7 +39,7 @@ class _Rule(NamedTuple):
         return cls(
             position=position,
             candidate=candidate,
-            start=spellings.fold_path(_start(candidate.match.path)),
+            start=spellings.fold_path(path_start(candidate.match.path)),
             services=services_of(candidate),
             token=token_of(candidate),
             limit=name if name in limited else "",
@@ -60,25 +60,26 @@ def _protect(candidates: Sequence[Candidate], limited: Container[str]) -> Iterat
     refused: set[int] = set()
     for rule in rules:
         limits: list[SharedLimit] = []
+        ambiguous: dict[HTTPValueMatch, _Rule] = {}
         for other in _bypassed_by(rule, restricted):
             is_earlier = other.position < rule.position
             match = other.candidate.match
             needs_refusal = other.token not in ("", rule.token)
             if other.limit not in ("", rule.limit):
                 # Envoy selects a bucket by headers, which include neither the bare path nor a parameter.
-                if is_earlier and not match.query and match.path.match != "regex":
+                if is_earlier and not _expressions(match) and match.path.match != "regex":
                     limits += (SharedLimit(other.limit, each) for each in _all_spellings(match))
                 else:
                     needs_refusal = True
             if not needs_refusal or rule.services.isdisjoint(other.services):
                 continue
             if not is_earlier:
-                # An expression outranks a prefix, but `/[^/]*` is not meant for `/admin%2Fusers`.
-                yield _refusal(other, _with_header(rule.candidate.match, _UNUSUAL))
-                break
-            if other.position not in refused:
+                ambiguous = dict.fromkeys(_ambiguities(rule, other), other) | ambiguous
+            elif other.position not in refused:
                 refused.add(other.position)
                 yield from (_refusal(other, each) for each in _all_spellings(match))
+        for condition, other in ambiguous.items():
+            yield _refusal(other, _with_header(rule.candidate.match, condition))
         yield replace(rule.candidate, shared_limits=tuple(limits)) if limits else rule.candidate
 
 
@@ -88,15 +89,24 @@ def _bypassed_by(rule: _Rule, restricted: Sequence[_Rule]) -> Iterator[_Rule]:
     Unrelated paths do not matter, because no rule takes a request that leaves its path by `..`.
     """
     start = rule.start
-    match = rule.candidate.match
     for other in restricted:
         if not (other.start.startswith(start) or start.startswith(other.start)):
             continue
         if other.position < rule.position:
             if not _names_spelling(rule, other):
                 yield other
-        elif match.path.match == "regex" and other is not rule and other.start != "/":
+        elif other is not rule and any(_ambiguities(rule, other)):
             yield other
+
+
+def _ambiguities(rule: _Rule, later: _Rule) -> Iterator[HTTPValueMatch]:
+    """Yields conditions for the rule's requests that an application may take for those of a later rule."""
+    match = rule.candidate.match
+    # An expression outranks a prefix, but `/[^/]*` is not meant for `/admin%2Fusers`.
+    if match.path.match == "regex" and later.start != "/":
+        yield _UNUSUAL
+    if names := [row.name for row in match.query or () if row.match != "present"]:
+        yield _target(spellings.repeated_parameters(names))
 
 
 def _names_spelling(rule: _Rule, restricted: _Rule) -> bool:
@@ -110,29 +120,54 @@ def _names_spelling(rule: _Rule, restricted: _Rule) -> bool:
     if other.path.match == "exact":
         return own.path.match == "exact" or not restricted.start.startswith(rule.start)
     is_within = rule.start.startswith(restricted.start)
-    return is_within and not _start(own.path).startswith(_start(other.path))
-
-
-def _start(path: HTTPPathMatch) -> str:
-    return literal_start(path.value) if path.match == "regex" else f"{path.value}/"
+    return is_within and not path_start(own.path).startswith(path_start(other.path))
 
 
 def _all_spellings(match: HTTPMatch) -> Iterator[HTTPMatch]:
     """Yields matches for all that an application may take for these requests."""
-    path = match.path
     headers = list(map(_any_host_spelling, match.headers or ()))
     if match.method:
         pattern = spellings.method_spellings([match.method])
         headers.append(HTTPValueMatch("regex", ":method", pattern))
-    wider = HTTPMatch(headers=headers, path=HTTPPathMatch("prefix", ""), query=match.query)
+    for row in match.query or ():
+        value = row.value if row.match not in ("regex", "present") else None
+        headers.append(_target(spellings.parameter_spellings(row.name, value)))
+    expressions = _expressions(match)
+    for conditions in _with_twins(headers):
+        yield from _any_path_spelling(HTTPMatch(conditions, path=match.path, query=expressions))
+        if expressions:
+            unusual = _target(spellings.unusual_parameters(row.name for row in expressions))
+            yield from _any_path_spelling(HTTPMatch([*conditions, unusual], path=match.path))
+
+
+def _expressions(match: HTTPMatch) -> list[HTTPValueMatch]:
+    return [row for row in match.query or () if row.match == "regex"]
+
+
+def _with_twins(headers: list[HTTPValueMatch]) -> Iterator[list[HTTPValueMatch]]:
+    """Yields alternative conditions. One twin suffices, because all combinations would be too many."""
+    yield headers
+    unambiguous = [row for row in headers if not spellings.header_twins(row.name)]
+    for header in headers:
+        for twin in spellings.header_twins(header.name):
+            yield [*unambiguous, structs.replace(header, name=twin)]
+
+
+def _any_path_spelling(match: HTTPMatch) -> Iterator[HTTPMatch]:
+    path = match.path
+    wider = structs.replace(match, path=HTTPPathMatch("prefix", ""))
     if path.match == "regex":
-        if headers:
-            yield structs.replace(wider, path=path)
+        if match.headers:
+            yield match
         wider = _with_header(wider, _UNUSUAL)
     is_prefix = path.match != "exact"
-    start = _start(path) if is_prefix else path.value
+    start = path_start(path) if is_prefix else path.value
     pattern = spellings.path_spellings(start, is_prefix=is_prefix)
-    yield _with_header(wider, HTTPValueMatch("regex", ":path", pattern))
+    yield _with_header(wider, _target(pattern))
+
+
+def _target(pattern: str) -> HTTPValueMatch:
+    return HTTPValueMatch("regex", ":path", pattern)
 
 
 def _any_host_spelling(header: HTTPValueMatch) -> HTTPValueMatch:

@@ -114,6 +114,11 @@ def literal_start(expression: str) -> str:
     return re.sub(r"\\(.)", r"\1", literal).partition("%")[0]
 
 
+def path_start(path: HTTPPathMatch) -> str:
+    """Returns how the paths of a `Candidate` begin, if a slash is appended to each."""
+    return literal_start(path.value) if path.match == "regex" else f"{path.value}/"
+
+
 def traversals_of(paths: PathSet) -> str | None:
     """Returns the pattern for paths of the set that an application may resolve to one outside of it."""
     if paths.kind == "regex":

@@ -68,6 +68,8 @@ class EdgeRequest:
     """By their names in lower case."""
     query: Mapping[str, str] = field(default_factory=dict)
     """The first value of each parameter, as it is written in the URL."""
+    query_string: str = ""
+    """All that follows the `?`. Only the refusals of other spellings read it."""
 
 
 RouteTable: TypeAlias = dict[str, list[Candidate]]
@@ -185,7 +187,8 @@ def _takes(candidate: Candidate, request: EdgeRequest) -> bool:
         headers = match.headers or []
         paths = [row for row in headers if (row.name, row.match) == (":path", "regex")]
         match = replace(match, headers=[row for row in headers if row not in paths])
-        return _accepts(match, request) and all(fits(row.value, request.path) for row in paths)
+        target = f"{request.path}?{request.query_string}"
+        return _accepts(match, request) and all(fits(row.value, target) for row in paths)
     if not _accepts(match, request):
         return False
     rewrite = candidate.rule.filters.url_rewrite

@@ -81,18 +81,26 @@ def forbidden_nodes(
     token = token_of(candidate)
     backend = go_lower(chain.service_name)
     forbidden = {}
+    for key, targets in resolver_targets(chain).items():
+        for name, needed in reached_services(targets, protected).items():
+            is_met = all(row.token == token or backend in row.fronts for row in needed)
+            if name not in named and not is_met:
+                forbidden[key] = (
+                    f"it can lead to {name} without the JWT for that service, so demand the same "
+                    f"token, or allow it by adding {name} to the rule with Weight 0"
+                )
+    return forbidden
+
+
+def resolver_targets(chain: CompiledDiscoveryChain) -> dict[str, list[DiscoveryTarget]]:
+    """Returns the targets of each resolver, including those for failover, by the key of its node."""
+    targets = {}
     for key, node in (chain.nodes or {}).items():
         if resolver := node.resolver:
             failover = resolver.failover.targets if resolver.failover else None
-            targets = [(chain.targets or {})[each] for each in (resolver.target, *(failover or ()))]
-            for name, needed in reached_services(targets, protected).items():
-                is_met = all(row.token == token or backend in row.fronts for row in needed)
-                if name not in named and not is_met:
-                    forbidden[key] = (
-                        f"it can lead to {name} without the JWT for that service, so demand the same "
-                        f"token, or allow it by adding {name} to the rule with Weight 0"
-                    )
-    return forbidden
+            names = (resolver.target, *(failover or ()))
+            targets[key] = [(chain.targets or {})[name] for name in names]
+    return targets
 
 
 def blocked_routes(

@@ -22,6 +22,7 @@ from proconsul.domain.mesh.edge.binding import (
     backends_of,
 )
 from proconsul.domain.mesh.edge.conditions import BOUND, is_failure, route_conditions
+from proconsul.domain.mesh.edge.open_paths import open_paths
 from proconsul.domain.mesh.edge.precedence import candidates_of
 from proconsul.domain.mesh.edge.protection import blocked_routes
 from proconsul.mesh.edge.inspection.certificates import certificate_faults
@@ -36,6 +37,8 @@ def all_faults(state: BoundEdge) -> list[EdgeFault]:
         faults += _listener_faults(binding)
         blocked = blocked_routes(binding.listeners, ChainEntries.of(state.find), state.datacenter)
         faults += (entry_fault(causes.BACKEND_ROUTING, entry, reason) for entry, reason in blocked)
+        opened = open_paths(binding.listeners, state.limited_routes())
+        faults += (entry_fault(causes.OPEN_PATH, row.route, row.predicate) for row in opened)
     for route in state.routes:
         faults += route_faults(state, route)
     faults += _unused_policies(state)

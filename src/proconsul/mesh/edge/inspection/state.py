@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTPRouteConfigEntry
+from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.binding import (
     CheckedRoute,
@@ -82,6 +83,10 @@ class BoundEdge:
     def listeners(self, gateway: str) -> Sequence[ListenerBinding]:
         """Returns the listeners of a gateway. One without an entry has none."""
         return self.bindings[gateway].listeners if gateway in self.bindings else ()
+
+    def limited_routes(self) -> set[str]:
+        """Returns the names of the routes with a rate limit."""
+        return {policy.name for policy in self.all(RoutePolicyConfigEntry) if policy.rate_limit}
 
     def _describe(self, reference: ResourceReference) -> PublicCertificate:
         public = PublicCertificate()

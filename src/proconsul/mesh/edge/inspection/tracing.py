@@ -133,10 +133,7 @@ class _Tracer:
             self._fail("route", causes.NOT_EVALUATED, reason)
             return None
         routed = _as_routed(request)
-        policies = (
-            self._state.get(RoutePolicyConfigEntry, row.entry.name) for row in self._state.routes
-        )
-        limited = {policy.name for policy in policies if policy and policy.rate_limit}
+        limited = self._state.limited_routes()
         try:
             candidate = find_candidate(with_lookalikes(route_table(listeners), limited), routed)
         except RegexpError:
@@ -205,7 +202,14 @@ def _may_be_changed(request: UrlRequest, policy: GatewayPolicyConfigEntry) -> bo
 def _as_routed(request: UrlRequest) -> EdgeRequest:
     parameters = (pair.partition("=") for pair in reversed(request.query.split("&")))
     query = {name: value for name, _, value in parameters if name}
-    return EdgeRequest(request.host, request.path, request.method, request.headers or {}, query)
+    return EdgeRequest(
+        host=request.host,
+        path=request.path,
+        method=request.method,
+        headers=request.headers or {},
+        query=query,
+        query_string=request.query,
+    )
 
 
 def _describe(candidate: Candidate, request: EdgeRequest) -> str:

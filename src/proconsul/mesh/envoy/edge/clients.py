@@ -29,7 +29,7 @@ from proconsul.domain.mesh.config_entries.gateway_policy import (
     STREAM_IDLE_S,
     GatewayPolicyConfigEntry,
 )
-from proconsul.domain.mesh.spellings import ANY_TEXT, header_twins
+from proconsul.domain.mesh.spellings import ANY_TEXT, PATH_HEADERS, header_twins
 from proconsul.mesh.envoy.clusters import BUFFER_BYTES_MAX, IPPROTO_TCP, TCP_USER_TIMEOUT, duration
 from proconsul.mesh.envoy.conditions import has_malformed_host, header_fits, refusing_filter
 from proconsul.mesh.envoy.forwarding import CLIENT_CERT
@@ -183,7 +183,7 @@ def _remove_headers(
 ) -> None:
     """Removes headers before Envoy evaluates or sets any.
 
-    Their twins with underscores go for all clients, because a trusted proxy passes those on unchecked.
+    Names with underscores go for all clients, because a trusted proxy passes those on unchecked.
     """
     removal = early_mutation_pb2.HeaderMutation(mutations=[{"remove": name} for name in names])
     twins = header_twins(*_FORWARDING_HEADERS, *_CLIENT_HEADERS)
@@ -192,8 +192,8 @@ def _remove_headers(
             removal.mutations.add().remove_on_match.key_matcher.prefix = prefix
         removal.mutations.add().remove_on_match.key_matcher.safe_regex.regex = _PREFIXED_TWINS
         twins = [twin for twin in twins if not re.fullmatch(_PREFIXED_TWINS, twin)]
-    for twin in twins:
-        removal.mutations.add(remove=twin)
+    for name in (*twins, *PATH_HEADERS):
+        removal.mutations.add(remove=name)
     manager.early_header_mutation_extensions.add(name="forged", typed_config=pack(removal))
 
 

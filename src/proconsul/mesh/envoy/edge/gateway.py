@@ -24,6 +24,7 @@ from proconsul.domain.mesh.edge.binding import (
     bind_checked,
     check_route,
 )
+from proconsul.domain.mesh.edge.detours import limited_services
 from proconsul.domain.mesh.edge.ports import (
     listeners_by_port,
     redirect_table,
@@ -47,7 +48,7 @@ from proconsul.mesh.envoy.edge.certificates import (
 )
 from proconsul.mesh.envoy.edge.challenges import add_challenges
 from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners, tcp_listeners
-from proconsul.mesh.envoy.edge.policies import add_policies, limit_port
+from proconsul.mesh.envoy.edge.policies import add_policies, limit_port, limits_of
 from proconsul.mesh.envoy.edge.redirects import add_offloaded, add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
@@ -170,7 +171,11 @@ def _add_routes(
         for port, rows in listeners_by_port(binding).items()
         if rows[0].listener.protocol == "http"
     }
-    inputs = replace(inputs, protected=protected_services(binding.listeners))
+    inputs = replace(
+        inputs,
+        protected=protected_services(binding.listeners),
+        limited=limited_services(binding.listeners, limits_of(inputs)),
+    )
     add_policies(assembly, [bound for rows in ports.values() for bound in rows], inputs)
     by_port = {}
     for port, listeners in ports.items():

@@ -45,6 +45,7 @@ from proconsul.domain.mesh.config_entries.route_policy import (
 )
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import ListenerBinding
+from proconsul.domain.mesh.edge.detours import LimitedServices
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import SharedLimit, candidates_of
 from proconsul.domain.mesh.edge.protection import ProtectedServices
@@ -52,6 +53,7 @@ from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.envoy import jwt
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.edge.consul_sidecars import LiteralRules
 from proconsul.mesh.envoy.edge.matches import add_conditions, route_match
 from proconsul.mesh.envoy.forged_headers import remove_claims
 from proconsul.mesh.envoy.http import RBAC_FILTER
@@ -76,6 +78,9 @@ class RouteInputs:
     protected: ProtectedServices = field(default_factory=dict)
     recent_choices: frozenset[frozenset[str]] = frozenset()
     """Lists of providers that the routes in Envoy may still name."""
+    limited: LimitedServices = field(default_factory=dict)
+    literal_rules: Mapping[str, LiteralRules] = field(default_factory=dict)
+    """For the services that may have a sidecar of Consul, by their names in lower case."""
 
 
 def policy_filters() -> list[HttpFilter]:

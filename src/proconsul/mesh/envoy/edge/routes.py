@@ -28,11 +28,17 @@ from proconsul.domain.mesh.edge.binding import CheckedRoute, ListenerBinding
 from proconsul.domain.mesh.edge.lookalikes import with_lookalikes
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of, route_table
-from proconsul.domain.mesh.edge.protection import forbidden_nodes, reached_services
+from proconsul.domain.mesh.edge.protection import (
+    forbidden_nodes,
+    reached_services,
+    resolver_targets,
+    services_of,
+)
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import header_twins
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes, divide, limit_to_share
+from proconsul.mesh.envoy.edge.consul_sidecars import with_refusals
 from proconsul.mesh.envoy.edge.matches import route_match
 from proconsul.mesh.envoy.edge.policies import (
     RouteInputs,
@@ -49,6 +55,7 @@ from proconsul.mesh.envoy.resources import (
     ResourceTooLargeError,
     encode,
 )
+from proconsul.util.gocase import go_lower
 
 __all__ = ["RouteInputs", "virtual_hosts"]
 
@@ -147,12 +154,17 @@ def _add_route(
     name = route.entry.name
     label = f"the http-route {name} (listener {listener.name})"
     chains = {key: inputs.chains[key] for key in route.valid_backends if key in inputs.chains}
-    targets = (target for each in chains.values() for target in (each.targets or {}).values())
+    targets = [target for each in chains.values() for target in (each.targets or {}).values()]
+    services = {go_lower(target.service) for target in targets}
     own = RouteInputs(
         chains=chains,
         policies={name: inputs.policies[name]} if name in inputs.policies else {},
         providers=inputs.providers,
         protected=reached_services(targets, inputs.protected),
+        limited={key: inputs.limited[key] for key in services & inputs.limited.keys()},
+        literal_rules={
+            key: inputs.literal_rules[key] for key in services & inputs.literal_rules.keys()
+        },
     )
     # Otherwise a new certificate would have all routes of its listener translated again.
     listener = structs.replace(listener, tls=APIGatewayTLSConfiguration())
@@ -266,6 +278,10 @@ def _protected_routes(
         entry_cluster(compiled, node): reason
         for node, reason in forbidden_nodes(candidate, compiled, inputs.protected).items()
     }
+    reached = {
+        entry_cluster(compiled, node): {go_lower(row.service) for row in targets if not row.peer}
+        for node, targets in resolver_targets(compiled).items()
+    }
     reserved = claim_headers(inputs.providers.values())
     reserved.update(header_twins(*reserved))
     for route in backend_routes(candidate, backend, compiled, share):
@@ -276,7 +292,21 @@ def _protected_routes(
             failures[backend.name] = reason
             route.direct_response.status = HTTPStatus.INTERNAL_SERVER_ERROR
         route.MergeFrom(protection)
-        yield route
+        services = reached.get(route.route.cluster, set())
+        _count_detours(route, candidate, services, inputs)
+        literal = services & inputs.literal_rules.keys()
+        yield from with_refusals(route, [inputs.literal_rules[name] for name in literal])
+
+
+def _count_detours(
+    route: Route, candidate: Candidate, services: set[str], inputs: RouteInputs
+) -> None:
+    """Applies the rate limits of the services that the route reaches, but that its rule does not name."""
+    unnamed = services - services_of(candidate)
+    rewrite = route.route.prefix_rewrite or route.route.regex_rewrite.substitution
+    for paths in sorted({paths for name in unnamed for paths in inputs.limited.get(name, ())}):
+        if paths.route != candidate.route.entry.name:
+            route.route.MergeFrom(shared_limits([paths.shared_limit(rewrite)]))
 
 
 def _failure_routes(
