@@ -71,6 +71,8 @@ def new_manager(protocol: str) -> HttpConnectionManager:
     http2 = manager.http2_protocol_options
     http2.initial_connection_window_size.value = CONNECTION_WINDOW_BYTES
     http2.allow_connect = protocol in HTTP2_PROTOCOLS  # for WebSockets (RFC 8441)
+    # Otherwise one malformed request would make all others on its connection hang during `linger`.
+    http2.override_stream_error_on_invalid_http_message.value = True
     return manager
 
 

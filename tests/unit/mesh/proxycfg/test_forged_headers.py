@@ -16,9 +16,10 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.mesh.envoy.assembly import Assembly
-from proconsul.mesh.envoy.edge.clients import client_chains
+from proconsul.mesh.envoy.edge.clients import client_chains, set_edge_defaults
 from proconsul.mesh.envoy.edge.routes import virtual_hosts
 from proconsul.mesh.envoy.http import http_filter
+from proconsul.mesh.envoy.profile import new_manager
 from proconsul.mesh.envoy.resources import LISTENER, ROUTE, ResourceSet
 from proconsul.mesh.proxycfg import fetch
 from proconsul.rpc import methods
@@ -219,3 +220,11 @@ def test_not_even_a_trusted_proxy_passes_twins_or_a_malformed_host(
         refusals = settings(manager.http_filters[-2]).rules
         assert meets_rules(refusals, request(host="shop.example.com:@evil.test"))
         assert not meets_rules(refusals, request(host="Shop.example.com:443"))
+
+
+def test_a_host_that_keeps_a_final_dot_does_not_get_the_routes_of_a_wildcard() -> None:
+    manager = new_manager("http")
+    set_edge_defaults(manager)
+    refusals = settings(manager.http_filters[0]).rules
+    assert meets_rules(refusals, request(host="staff.test.:443"))
+    assert not meets_rules(refusals, request(host="staff.test:443"))

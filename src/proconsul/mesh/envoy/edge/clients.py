@@ -90,9 +90,16 @@ def _ambiguity_filter() -> HttpFilter:
         Permission(not_rule=header_fits(":method", "GET")),
     ]
     is_unreadable = Permission(not_rule=header_fits(":path", ANY_TEXT))
+    # Envoy has removed one final dot. With another, the host would get the routes of a wildcard.
+    had_two_dots = header_fits(":authority", r".*\.(:[0-9]*)?")
     return refusing_filter(
         _AMBIGUITY_FILTER,
-        [has_malformed_host(), is_unreadable, Permission(and_rules={"rules": upgrade})],
+        [
+            has_malformed_host(),
+            had_two_dots,
+            is_unreadable,
+            Permission(and_rules={"rules": upgrade}),
+        ],
     )
 
 

@@ -50,8 +50,9 @@ def with_refusals(route: Route, targets: Sequence[LiteralRules]) -> Iterator[Rou
     Raises ValueError if the intentions name too many headers.
     """
     for pattern in sorted({rules.paths for rules in targets} - {""}):
-        response = {"status": HTTPStatus.FORBIDDEN, "body": {"inline_string": _REASON}}
-        refusal = Route(match=route.match, direct_response=response)
+        refusal = Route(match=route.match)
+        refusal.direct_response.status = HTTPStatus.FORBIDDEN
+        refusal.direct_response.body.inline_string = _REASON
         refusal.match.headers.append(header_matcher(":path", string_matcher(regex=pattern)))
         yield refusal
     names = {name for rules in targets for name in rules.headers if HEADER_NAME.fullmatch(name)}
