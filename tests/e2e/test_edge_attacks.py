@@ -103,6 +103,28 @@ def test_a_backend_cannot_lead_to_a_protected_service(edge: EdgeSite) -> None:
     assert edge.request("http://evil.test/admin").status == 500
 
 
+def test_unusual_paths_are_refused_while_consul_may_enforce_a_denial(edge: EdgeSite) -> None:
+    edge.backend("mixed")
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+    ]
+    edge.configure(
+        "service-intentions", "mixed", Sources=[{"Name": "edge", "Permissions": permissions}]
+    )
+    edge.route("mixed", "mixed", Hostnames=["mixed.test"])
+    edge.wait_for(200, "http://mixed.test/a%2Fb")
+    proxy = {"DestinationServiceName": "mixed"}
+    sidecar = {"Kind": "connect-proxy", "Service": "mixed-proxy", "Port": 1, "Proxy": proxy}
+    edge.mesh.primary.put(
+        "/v1/catalog/register", {"Node": "old", "Address": "127.0.0.1", "Service": sidecar}
+    )
+    assert b"normalised" in edge.wait_for(403, "http://mixed.test/a%2Fb").body
+    edge.wait_for(200, "http://mixed.test/a/b")
+    edge.mesh.primary.put("/v1/catalog/deregister", {"Node": "old"})
+    edge.wait_for(200, "http://mixed.test/a%2Fb")
+
+
 def test_a_change_of_providers_refuses_no_valid_token(edge: EdgeSite) -> None:
     def change(*names: str) -> None:
         edge.route("changing", Hostnames=["c.test"], Rules=[rule("/", JWT=token_of(*names))])

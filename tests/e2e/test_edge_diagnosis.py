@@ -82,7 +82,7 @@ def wait_for_error(edge: EdgeSite, error: type[OSError], url: str = SHOP) -> Non
 
 
 def test_the_command_follows_a_working_url_to_the_service(edge: EdgeSite) -> None:
-    url = f"http://shop.test:{HTTP_PORT}/x/%2e.//cart"
+    url = f"http://shop.test:{HTTP_PORT}/cart/a%2Fb//c"
     edge.wait_for(200, edge.wait_for(308, url).headers["Location"])
     status, text = command(
         edge.mesh.world, edge.host, "mesh", "why", f"-token={READER}", url, "-json"

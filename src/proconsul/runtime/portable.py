@@ -272,3 +272,14 @@ def _read_proc(name: str) -> str:
             return os.fsdecode(file.read())
     except OSError:
         return ""
+
+
+def memory_limit_bytes() -> int:
+    """Returns the machine's memory, or the limit of this container if Linux reports a lower one."""
+    from pathlib import Path
+
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for name in ("memory.max", "memory/memory.limit_in_bytes"):
+        with suppress(OSError, ValueError):  # Without a limit, the file has the word "max".
+            limits.append(int(Path("/sys/fs/cgroup", name).read_bytes()))
+    return min(limits)

@@ -6,10 +6,9 @@ each accepted upload may still grow by 1 MiB (ADR 77).
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
+
+from proconsul.runtime.portable import memory_limit_bytes
 
 _MONITOR = "envoy.resource_monitors.fixed_heap"
 _ACTIONS = {"shrink_heap": 0.95, "stop_accepting_requests": 0.98}
@@ -26,16 +25,11 @@ _EVICTION = {
     },
 }
 """It ends the requests that have been silent for longest, so that others need not be refused."""
-_CONTAINER_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 def heap_limit_bytes() -> int:
     """Returns half of the machine's or container's memory. The agent and socket buffers get the rest."""
-    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for path in _CONTAINER_LIMITS:
-        with suppress(OSError, ValueError):  # Without a limit, the file has the word "max".
-            limits.append(int(Path(path).read_bytes()))
-    return min(limits) // 2
+    return memory_limit_bytes() // 2
 
 
 def limit_heap(manager: dict[str, Any], heap_bytes_max: int, *, can_shed: bool) -> None:
