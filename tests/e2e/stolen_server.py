@@ -20,6 +20,7 @@ from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.membership.protocol import Hello
+from proconsul.federation.membership.summary import BUCKETS
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.net import trust
 from proconsul.pki import agent_ca, ca
@@ -75,7 +76,7 @@ class StolenServer:
         claim = RolesResponse(roles.primary("dc1"), roles, own.cluster_id, own.acls_created_ns)
         hello = Hello(self.victim.datacenter, self.victim.name, claim, (), "differs")
         with self._dial(Purpose.MEMBERSHIP) as stream, stream.makefile("rb") as responses:
-            for message in (hello, [], rows.encode()):
+            for message in (hello, [""] * BUCKETS, [], rows.encode()):
                 data = msgspec.json.encode(message)
                 stream.sendall(len(data).to_bytes(4) + data)
                 assert responses.read(int.from_bytes(responses.read(4)))
