@@ -29,6 +29,17 @@ def parse_host_port(text: str) -> Address:
     return host.strip("[]"), int(port)
 
 
+def parse_target(text: str) -> Address:
+    """Parses a `host:port` that a user wants dialled. Raises ValueError unless the port fits 16 bits.
+
+    The resolver would drop the higher bits, and so connect to another port.
+    """
+    host, port = parse_host_port(text)
+    if not 0 <= port < 2**16:
+        raise ValueError(f"{text} has an invalid port: give one up to 65535")
+    return host, port
+
+
 def is_ip(host: str) -> bool:
     """Returns True if `host` is an IP address and not a name."""
     if _IPV4.fullmatch(host):  # several times faster, and a cluster may have thousands

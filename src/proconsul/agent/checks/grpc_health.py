@@ -13,7 +13,7 @@ from proconsul.net.http2_client import exchange
 from proconsul.net.outbound import converse
 from proconsul.proto import health_pb2, parse, valid_utf8
 from proconsul.rpc.grpc.call import PREFIX_BYTES, frame
-from proconsul.util.address import parse_host_port
+from proconsul.util.address import parse_target
 from proconsul.util.errors import WireError
 
 RESPONSE_BYTES_MAX = 32 * 1024
@@ -32,7 +32,7 @@ async def probe(
     `tls` must offer `h2`. With `server_name`, the certificate must be for that name instead of the host.
     """
     address, _, service = target.partition("/")
-    host, port = parse_host_port(f"localhost{address}" if address.startswith(":") else address)
+    host, port = parse_target(f"localhost{address}" if address.startswith(":") else address)
     headers = {
         ":method": "POST",
         ":scheme": "https" if tls else "http",

@@ -33,7 +33,7 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.runtime.workers import compute, load
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.services import Checks
-from proconsul.util.address import parse_host_port
+from proconsul.util.address import parse_target
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
 from proconsul.util.redact import redact_password
@@ -129,7 +129,7 @@ class Probes:
             if spec.how.tcp:
                 return await self._tcp(spec)
             if spec.how.udp:
-                await udp_probe(*parse_host_port(spec.how.udp), spec.timeout_s or TIMEOUT_S)
+                await udp_probe(*parse_target(spec.how.udp), spec.timeout_s or TIMEOUT_S)
                 return PASSING, f"UDP connect {spec.how.udp}: Success"
             if spec.how.grpc:
                 return await self._grpc_health(spec)
@@ -137,19 +137,19 @@ class Probes:
                 return await self._script(spec)
             if spec.how.h2ping:
                 return await self._ping(spec)
-        except (ProbeError, ConfigError, ValueError, OverflowError) as error:  # a port above 65535
+        except (ProbeError, ConfigError, ValueError, OverflowError) as error:
             return CRITICAL, str(error)
         return WARNING, "checks with os_service work on Windows only"  # as in Consul
 
     async def _tcp(self, spec: CheckSpec) -> tuple[str, str]:
         if not spec.how.tcp_use_tls and self._is_of_proxy(spec):
-            await proxy_probe(*parse_host_port(spec.how.tcp), spec.timeout_s or TIMEOUT_S)
+            await proxy_probe(*parse_target(spec.how.tcp), spec.timeout_s or TIMEOUT_S)
             return PASSING, f"TCP connect {spec.how.tcp}: Success"
         if target := self._target_of(spec):
             await external_probe(target, spec.timeout_s or TIMEOUT_S)
             return PASSING, f"TCP+TLS connect {spec.how.tcp}: Success"
         await tcp_probe(
-            *parse_host_port(spec.how.tcp),
+            *parse_target(spec.how.tcp),
             spec.timeout_s or TIMEOUT_S,
             await self._context(spec) if spec.how.tcp_use_tls else None,
             self._server_name(spec),
@@ -193,7 +193,7 @@ class Probes:
 
     async def _ping(self, spec: CheckSpec) -> tuple[str, str]:
         context = await self._context(spec, ALPN) if spec.how.h2ping_use_tls else None
-        address = parse_host_port(spec.how.h2ping)
+        address = parse_target(spec.how.h2ping)
         timeout_s = spec.timeout_s or TIMEOUT_S
         await http2_ping(*address, timeout_s, context, self._server_name(spec))
         return PASSING, "HTTP2 ping was successful"

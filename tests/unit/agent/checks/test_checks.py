@@ -155,6 +155,7 @@ async def test_malformed_targets_are_critical_with_a_reason() -> None:
         while len({r[0] for r in test.results}) < 4:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
     assert {r[1] for r in test.results} == {CRITICAL}
+    assert "127.0.0.1:99999 has an invalid port" in min(test.results)[2]
     await test.scope.aclose()
 
 
