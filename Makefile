@@ -67,9 +67,10 @@ check: setup
 
 # Each shard is one process. Under xdist, every process would import all tests and build the same simulated federations
 SHARD_federations := tests/sim/federation
-SHARD_servers := $(addprefix tests/unit/,server federation enrolment raft rpc peering mesh)
-SHARD_others := $(addprefix --ignore=,$(SHARD_federations) $(SHARD_servers))
-SHARDS := $(addprefix test-shard-,federations servers others)
+SHARD_servers := $(addprefix tests/unit/,server federation enrolment)
+SHARD_protocols := $(addprefix tests/unit/,raft rpc peering mesh)
+SHARD_others := $(addprefix --ignore=,$(SHARD_federations) $(SHARD_servers) $(SHARD_protocols))
+SHARDS := $(addprefix test-shard-,federations servers protocols others)
 .PHONY: $(SHARDS)
 
 # Needs neither root nor peers, and leaves nothing outside the checkout

@@ -44,7 +44,7 @@ def all_parts() -> list[Part]:
 
 
 def _test_all() -> Iterator[Part]:
-    for shard in ("federations", "servers", "others"):
+    for shard in ("federations", "servers", "protocols", "others"):
         yield Part(f"test/quick-{shard}", f"test-shard-{shard}")
     yield Part("test/lint", "lint PROCONSUL_REQUIRE_PEERS=1")
     yield Part("test/slow", "peers test-slow-units")
