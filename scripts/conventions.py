@@ -26,6 +26,7 @@ LINUX_USERS = tuple(
         "runtime/portable.py",
         "dev/",
         "host/drain/hooks.py",
+        "mesh/splicer/",
         "mesh/traffic_redirection.py",
     )
 )

@@ -18,8 +18,9 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.reverse_tunnel.v3.reverse_tunnel_pb2 import ReverseTunnel
 
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
-from proconsul.mesh.envoy import clusters, tunnel_relay
+from proconsul.mesh.envoy import clusters
 from proconsul.mesh.envoy.leases import pop_leases
+from proconsul.mesh.envoy.legacy_tunnels import relay as tunnel_relay
 from proconsul.mesh.envoy.options import ProxyOptions
 from proconsul.mesh.envoy.resources import edit_configs
 from tests.interop.tunnel_support import Sites, running_sites, service_in, wait_until_cut, works

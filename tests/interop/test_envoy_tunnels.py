@@ -1,4 +1,4 @@
-"""Reverse tunnels between real Envoys: several gateways, hostile ends, and the ends of streams (ADR 64)."""
+"""Legacy tunnels between real Envoys: several gateways, hostile ends, and the ends of streams (ADR 64)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from h2.connection import H2Connection
 from h2.events import RequestReceived
 
 from proconsul.domain.federation.gateway_banner import ADMITTED, GatewayAdmission, client_hello
-from proconsul.mesh.envoy import relays, tunnel_relay, tunnels
+from proconsul.mesh.envoy import relays, tunnels
+from proconsul.mesh.envoy.legacy_tunnels import http2
+from proconsul.mesh.envoy.legacy_tunnels import relay as tunnel_relay
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy_process import tunnel_extensions
 from tests.interop.envoy_support import Client, eventually
@@ -278,8 +280,8 @@ async def test_a_relay_buffers_at_most_two_windows_for_a_slow_caller(sites: Site
 async def test_relayed_calls_leave_a_tunnel_capacity_for_the_relay(
     sites: Sites, monkeypatch: pytest.MonkeyPatch, is_limited: bool
 ) -> None:
-    assert 4 * relays.TUNNELLED_CALLS_MAX < tunnels.STREAMS_MAX
-    monkeypatch.setattr(tunnels, "STREAMS_MAX", 16)
+    assert 4 * relays.TUNNELLED_CALLS_MAX < http2.STREAMS_MAX
+    monkeypatch.setattr(http2, "STREAMS_MAX", 16)
     monkeypatch.setattr(relays, "TUNNELLED_CALLS_MAX", 3 if is_limited else 100)
     hub, _, ship = await sites.start("hub", "shop", "ship")
     await sites.call(ship, "shop")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import socket
 import ssl
@@ -37,6 +38,7 @@ from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsRe
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, tunnel_id
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
+from proconsul.mesh.splicer.launch import SplicerProcess, spawn_splicer
 from tests.interop.envoy_support import (
     FROM_LOOPBACK,
     Client,
@@ -68,7 +70,8 @@ class Tap:
         self.port = free_port()
         self.seen = bytearray()
         self.tunnels = 0
-        """How many are open."""
+        """How many legacy tunnels are open."""
+        self._of_splicers: set[asyncio.StreamWriter] = set()
         self._forgotten: set[asyncio.StreamWriter] = set()
         self._target = target
         self._writers: list[asyncio.StreamWriter] = []
@@ -83,10 +86,23 @@ class Tap:
             return
         self._writers.append(onward)
         onward.write(hello)
-        is_tunnel = b"proconsul-tunnel" in hello
+        if b"spare-" in hello:
+            self._of_splicers.add(writer)
+        is_tunnel = b"proconsul-tunnel" in hello and b"spare-" not in hello
         self.tunnels += is_tunnel
         await asyncio.gather(self._copy(reader, onward), self._copy(back, writer))
         self.tunnels -= is_tunnel
+        self._of_splicers.discard(writer)
+
+    @property
+    def spares(self) -> int:
+        """The open connections of splicers, including their control connections and their calls."""
+        return len(self._of_splicers)
+
+    def close_spares(self) -> None:
+        """Ends those connections in order, as the kernel does for a killed process."""
+        for writer in self._of_splicers:
+            writer.close()
 
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError):
@@ -121,6 +137,7 @@ class Gateway:
     address: tuple[str, int] = field(default_factory=lambda: (HOST, free_port()))
     leaf: IssuedCert | None = None
     is_healthy: bool = True
+    splicer: SplicerProcess | None = None
     envoy: EnvoyProcess = field(init=False)
     tap: Tap = field(init=False)
 
@@ -155,6 +172,8 @@ class Sites:
         self.anchors = {name: self.signers[name].pem for name in BRANCHES}
         self.trust = ProxyTrust(DOMAIN, self.root.pem, branches=self.anchors)
         self.gateways: dict[str, Gateway] = {}
+        self.has_splicers = False
+        """Whether the next gateways start with one."""
         self.options = ProxyOptions()
         self.backend = tls_echo("web", list(map(service_in, RELAYS + BRANCHES)), folder)
         self.edit_listener: Callable[[Listener], None] = lambda _: None
@@ -188,6 +207,11 @@ class Sites:
         return gateway
 
     async def run(self, gateway: Gateway, workers: int = 1) -> None:
+        gateway.splicer = spawn_splicer() if self.has_splicers else None
+        if gateway.splicer:
+            self._stack.callback(os.waitpid, gateway.splicer.pid, 0)
+            self._stack.callback(gateway.splicer.lifeline.close)
+        self.configure()
         envoy = running_envoy(
             gateway.name,
             self._plane.ports[0],
@@ -238,6 +262,7 @@ class Sites:
             wan_federation=True,
             banner=Banner.READY,
             sources=FROM_LOOPBACK,
+            splicer_directory=gateway.splicer.directory if gateway.splicer else "",
             tunnels=GatewayTunnels(
                 gateway.id,
                 Leaf("mesh-gateway", issued.cert_pem, issued.private_key_pem) if issued else None,
@@ -275,6 +300,15 @@ class Sites:
                 await asyncio.sleep(0.1)
         return client
 
+    def hostile_context(self, leaf: IssuedCert | None) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        if leaf:
+            (path := self._folder / "hostile.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
+            context.load_cert_chain(path)
+        return context
+
     async def greet(
         self,
         hub: Gateway,
@@ -286,12 +320,7 @@ class Sites:
         prefix: bytes = b"",
     ) -> bool:
         """Opens a tunnel as a hostile spoke would. Returns True if the relay accepts it."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        if leaf:
-            (path := self._folder / "hostile.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
-            context.load_cert_chain(path)
+        context = self.hostile_context(leaf)
         claims = {"node": node, "cluster": cluster, "tenant": cluster}
         headers = "".join(
             f"x-envoy-reverse-tunnel-{kind}-id: {name}\r\n" for kind, name in claims.items()

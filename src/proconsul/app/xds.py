@@ -73,7 +73,12 @@ def start_xds(
     ) -> AsyncGenerator[ResourceSet, None]:
         if remote is None or go_lower(node) in ("", go_lower(config.node_name)):
             return local.watch(
-                proxy_id, token, domain, has_tunnels=envoy.has_tunnels, envoy_version=envoy.version
+                proxy_id,
+                token,
+                domain,
+                has_tunnels=envoy.has_tunnels,
+                splicer_directory=envoy.splicer_directory,
+                envoy_version=envoy.version,
             )
         return remote.watch(proxy_id, token, domain, node, envoy.version)
 

@@ -386,7 +386,8 @@ SystemCallFilter=mincore
 
 User={GATEWAY_USER}
 {GATEWAY_ISOLATION}
-{_SANDBOX}"""
+# At a relay, each call to an outbound-only site takes four or more descriptors.
+{_SANDBOX.replace("LimitNOFILE=65536", "LimitNOFILE=262144")}"""
 
 
 def _edge_unit(program: str) -> str:

@@ -36,6 +36,8 @@ STATUS_CONCURRENCY = 32
 AGENT_CA_FILE = "tls/ca.pem"
 AGENT_CERT_FILE = "tls/agent.pem"
 
+SPLICER_KEY = "splicer"
+"""This key in the metadata of an Envoy's node has the directory of its splicer (ADR 79)."""
 TUNNELS_KEY = "reverse_tunnels"
 """This key in the metadata of an Envoy's node says that its bootstrap has reverse tunnels (ADR 64)."""
 ADMIN_PORT_KEY = "x-proconsul-admin-port"

@@ -355,6 +355,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
     command = "proconsul.mesh.envoy_process.launcher"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
+    patch.setattr(f"{command}.start_splicer", lambda: "")
     patch.setattr(f"{command}.reported_version", lambda _: "1.40.0")
     # All simulated processes share one environment.
     patch.setattr(f"{command}.hide_token", lambda bootstrap: bootstrap)

@@ -80,7 +80,9 @@ def socket_address(host: str, port: int) -> address_pb2.Address:
     )
 
 
-def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.SocketOption]:
+def dead_peer_options(
+    *, for_servers: bool = False, idle_s: int = KEEPALIVE_IDLE_S
+) -> list[socket_option_pb2.SocketOption]:
     """Returns socket options by which a proxy notices a peer that has vanished silently.
 
     The limit for unacknowledged data also ends a connection whose reader pauses, which services may do.
@@ -88,7 +90,7 @@ def dead_peer_options(*, for_servers: bool = False) -> list[socket_option_pb2.So
     interval_s = SERVER_KEEPALIVE_INTERVAL_S if for_servers else KEEPALIVE_INTERVAL_S
     values = [
         (SOL_SOCKET, SO_KEEPALIVE, 1),
-        (IPPROTO_TCP, TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
+        (IPPROTO_TCP, TCP_KEEPIDLE, idle_s),
         (IPPROTO_TCP, TCP_KEEPINTVL, interval_s),
         (IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES),
     ]

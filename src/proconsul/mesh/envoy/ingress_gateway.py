@@ -43,7 +43,7 @@ from proconsul.mesh.envoy.listeners import (
 )
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, digest_of, encode, pack
 from proconsul.mesh.envoy.routes import change_headers, virtual_host
-from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +129,7 @@ def _add_services(
             name = f"{digest}~{name}"
         else:
             configs |= dict.fromkeys(upstream.targets, config)
-        assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
+        assembly.share_group(name, (gateway, name), add_visitor_clusters, gateway, upstream)
         ports.setdefault(link.port, []).append(
             _Service(link, upstream.chain, settings, upstream.leases)
         )

@@ -21,7 +21,7 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.mesh.ca.stream_names import server_name as stream_name
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
-from proconsul.mesh.envoy import clusters, timeouts, tunnel_relay, tunnel_spoke
+from proconsul.mesh.envoy import clusters, timeouts
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
@@ -46,6 +46,7 @@ from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.envoy.transit import add_transit
+from proconsul.mesh.envoy.tunnel_plan import TunnelPlanner
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_secrets
 from proconsul.mesh.envoy.uplinks import Uplink, uplink_clusters
 
@@ -133,11 +134,15 @@ class MeshGatewaySnapshot:
     cutoffs: int = 0
     """A rise ends the open connections from other datacenters to our services."""
     tunnels: GatewayTunnels | None = None
+    splicer_directory: str = ""
+    """It is empty if the gateway has no splicer."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
-    snapshot, entrances = _add_tunnels(assembly, snapshot)
+    planner = TunnelPlanner(assembly, snapshot.splicer_directory)
+    snapshot = _add_tunnels(assembly, planner, snapshot)
+    planner.add_plan()
     routes: dict[str, GatewayRoute] = {}
     for route in _routes(snapshot):
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
@@ -159,6 +164,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         peer_routes=None,
         sources=_NOBODY,
         tunnels=None,
+        splicer_directory="",
     )
     for shard, services in groupby(snapshot.services, attrgetter("shard")):
         assembly.share_group(f"the shard {shard}", shard, _add_services, list(services), settings)
@@ -177,12 +183,11 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         local_names,
         banner,
         exported,
-        [*to_peers, *entrances],
+        [*to_peers, *planner.entrances],
         snapshot.cutoffs,
     )
     if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
-        listener = assembly.resources[-1]
-        assembly.add("the exit", tunnel_spoke.exit_listener, listener, snapshot.tunnels.own_id)
+        planner.add_exit(assembly.resources[-1], snapshot.tunnels.own_id)
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         add_transit(
             assembly,
@@ -196,27 +201,29 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
 
 
 def _add_tunnels(
-    assembly: Assembly, snapshot: MeshGatewaySnapshot
-) -> tuple[MeshGatewaySnapshot, list[bytes]]:
-    """Returns the snapshot with stand-ins as the gateways of spokes, and the chains for their tunnels."""
+    assembly: Assembly, planner: TunnelPlanner, snapshot: MeshGatewaySnapshot
+) -> MeshGatewaySnapshot:
+    """Returns the snapshot with stand-ins as the gateways of spokes."""
     tunnels = snapshot.tunnels
     if tunnels is None or not snapshot.binds:
-        return snapshot, []
+        return snapshot
     by_name = {row.name: row for row in snapshot.datacenters}
     add_secrets(assembly, tunnels)
     for relay in tunnels.relays:
         gateways = by_name[relay.name].gateways
-        tunnel_spoke.add_relay(assembly, relay, gateways, snapshot.datacenter, tunnels.own_id)
+        planner.add_relay(relay, gateways, snapshot.datacenter, tunnels.own_id)
     spokes = {spoke: by_name[spoke.name].tunnelled for spoke in tunnels.spokes}
-    stand_ins, entrances = tunnel_relay.add_stand_ins(assembly, min(snapshot.binds), spokes)
+    stand_ins = planner.add_spokes(min(snapshot.binds), spokes)
     for spoke, tunnelled in spokes.items():
         found = [row for row in tunnelled if row.id in stand_ins]
         by_name[spoke.name] = replace(
             by_name[spoke.name],
-            gateways=tuple(stand_ins[row.id] for row in found),
-            server_gateways=tuple(stand_ins[row.id] for row in found if row.exposes_servers),
+            gateways=tuple(stand_ins[row.id].of_services for row in found),
+            server_gateways=tuple(
+                stand_ins[row.id].of_servers for row in found if row.exposes_servers
+            ),
         )
-    return replace(snapshot, datacenters=tuple(by_name.values())), entrances
+    return replace(snapshot, datacenters=tuple(by_name.values()))
 
 
 def _add_services(

@@ -1,121 +1,75 @@
-"""The end of reverse tunnels at a gateway of an outbound-only datacenter (ADR 64).
+"""The resources by which the Envoy of an outbound-only site serves its splicer (ADR 79).
 
-For each relay, a listener dials all of that relay's gateways, and accepts CONNECT requests on those
-connections. It passes their streams to the *exit*, a listener that routes them as it would a stranger's.
+For each relay, a *dialling listener* leads the splicer's connections to that relay's gateways, with mutual
+TLS. The calls that return through them go to the *exit*, a listener that routes them as a stranger's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.config.core.v3.socket_option_pb2 import SocketOption
-from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.listener.v3.listener_pb2 import Listener
-from envoy.config.route.v3.route_components_pb2 import Route
-from envoy.extensions.filters.http.router.v3.router_pb2 import Router
-from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
-    HttpConnectionManager,
-)
-from msgspec.structs import replace
+from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol
+from envoy.extensions.filters.network.set_filter_state.v3 import set_filter_state_pb2
 
 from proconsul.mesh.envoy import clusters, listeners, tunnels
-from proconsul.mesh.envoy.assembly import Assembly, Part
-from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.leases import set_leases
-from proconsul.mesh.envoy.resources import XdsResource, digest_of, encode, pack
+from proconsul.mesh.envoy.listeners import Bind
+from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 from proconsul.mesh.envoy.tunnels import TunnelPeer
+from proconsul.mesh.splicer_plan import LABEL_TLV, RelayGateway
 
 EXIT = "tunnel-exit"
-KEEPALIVE_IDLE_S = 4
-"""The relay's pings come more often, so a working tunnel needs no probes."""
-PING_INTERVAL_S = 10.0
-"""TCP notices a dead tunnel sooner, unless a middlebox acknowledges the probes."""
-_TCP_NOTSENT_LOWAT = 25
-_UNLIMITED_RESETS = bytes.fromhex("aa0104 08c0843d b20104 08c0843d")
-"""`stream_reset_burst` (21) and `stream_reset_rate` (22), which xds-protos lacks, each with a million.
-By default, Envoy would close the tunnel once callers have aborted 1,000 connections."""
+SEGMENT_BYTES_MAX = 1220
+"""Packets then fit the smallest MTU of IPv6. The SYN announces it, so it holds in both directions."""
+KEEPALIVE_IDLE_S = clusters.KEEPALIVE_IDLE_S + 10
+"""The relay's probes come sooner and restart this timer, so only one end pays for a working connection."""
+_TCP_MAXSEG = 2
 
 
-def add_relay(
-    assembly: Assembly,
-    relay: TunnelPeer,
-    gateways: Sequence[ClusterEndpoint],
-    datacenter: str,
-    tunnel_id: str,
-) -> None:
-    """Adds the tunnels to a relay's `gateways`. The last two arguments name this gateway."""
-    name = f"the tunnel to {relay.name}"
-    assembly.add(name, _relay_cluster, relay.name, gateways, tunnel_id)
-    assembly.add(name, _dialling_listener, relay, datacenter, tunnel_id)
-
-
-def _relay_cluster(relay: str, gateways: Sequence[ClusterEndpoint], tunnel_id: str) -> Part:
-    """Yields the cluster of the gateways to dial. One that the catalog calls critical may still route."""
-    cluster = Cluster(
-        name=_cluster_name(relay),
-        connect_timeout=duration(tunnels.HANDSHAKE_TIMEOUT_S),
-        upstream_bind_config={"socket_options": _socket_options()},
-        transport_socket=tunnels.calling(relay, tunnel_id),
+def dialling_listener(relay: TunnelPeer, path: str) -> Part:
+    """Yields the listener at `path`. It stays as it is when the relay's gateways come and go."""
+    listener = listeners.new_listener(Bind(_cluster_prefix(relay.name), "", 0, path), "OUTBOUND")
+    listener.stat_prefix = tunnels.STATISTICS
+    listener.per_connection_buffer_limit_bytes.value = tunnels.QUEUED_BYTES_MAX
+    header = ProxyProtocol()
+    header.rules.add(
+        tlv_type=LABEL_TLV, on_tlv_present={"metadata_namespace": "tunnel", "key": "label"}
     )
-    endpoints = tuple(replace(row, healthy=True) for row in gateways)
-    return clusters.with_endpoints(cluster, (Priority(endpoints),))
-
-
-def _socket_options() -> list[SocketOption]:
-    """Without keepalive, the spoke never notices that a NAT has forgotten an unused tunnel."""
-    values = (
-        (clusters.SOL_SOCKET, clusters.SO_KEEPALIVE, 1),
-        (clusters.IPPROTO_TCP, clusters.TCP_KEEPIDLE, KEEPALIVE_IDLE_S),
-        (clusters.IPPROTO_TCP, clusters.TCP_KEEPINTVL, 1),
-        (clusters.IPPROTO_TCP, clusters.TCP_USER_TIMEOUT, tunnels.SILENCE_S_MAX * 1000),
-        (clusters.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, tunnels.QUEUED_BYTES_MAX),
+    listener.listener_filters.add(
+        name="envoy.filters.listener.proxy_protocol", typed_config=pack(header)
     )
-    return [SocketOption(level=level, name=name, int_value=value) for level, name, value in values]
-
-
-def _dialling_listener(relay: TunnelPeer, datacenter: str, tunnel_id: str) -> Part:
-    """Yields the listener by which each worker thread keeps one tunnel to each gateway of a relay."""
-    name = _cluster_name(relay.name)
-    listener = Listener(
-        name=name,
-        stat_prefix=tunnels.STATISTICS,
-        per_connection_buffer_limit_bytes={"value": tunnels.QUEUED_BYTES_MAX},
-        # A drain of the gateway must not send GOAWAY, since the relay may have no second tunnel.
-        drain_type=Listener.MODIFY_ONLY,
-    )
-    address = listener.address.socket_address
-    address.address = f"rc://{tunnel_id}:{datacenter}:{datacenter}@{name}:1"
-    address.port_value = 0
-    address.resolver_name = "envoy.resolvers.reverse_connection"
-    chain = listener.filter_chains.add(
-        name="tunnel", transport_socket=tunnels.accepting(relay.name), filters=[_connect_filter()]
-    )
-    set_leases(chain, relay.leases())
+    choice = set_filter_state_pb2.Config()
+    value = choice.on_new_connection.add(object_key="envoy.tcp_proxy.cluster")
+    cluster = f"{_cluster_prefix(relay.name)}~%DYNAMIC_METADATA(tunnel:label)%"
+    value.format_string.text_format_source.inline_string = cluster
+    filters = [
+        listeners.network_filter("set_filter_state", choice),
+        listeners.tcp_filter(tunnels.STATISTICS, "unknown", attempts=1),
+    ]
+    set_leases(listener.filter_chains.add(name="tunnel", filters=filters), relay.leases())
     yield XdsResource.of(listener.name, listener)
 
 
-def _connect_filter() -> Filter:
-    """All requests lead to the exit, whichever host they name. Its filters have the timeouts."""
-    route = Route(match={"connect_matcher": {}}, route={"cluster": EXIT, "timeout": duration(0)})
-    route.route.upgrade_configs.add(upgrade_type="CONNECT", connect_config={})
-    manager = HttpConnectionManager(
-        stat_prefix=tunnels.STATISTICS,
-        codec_type="HTTP2",
-        http2_protocol_options=tunnels.http2_options(PING_INTERVAL_S, clusters.BUFFER_BYTES_MAX),
-        common_http_protocol_options={"idle_timeout": duration(0)},
-        stream_idle_timeout=duration(0),
-        generate_request_id={"value": False},
-        route_config={"virtual_hosts": [{"name": EXIT, "domains": ["*"], "routes": [route]}]},
-        http_filters=[{"name": "envoy.filters.http.router", "typed_config": pack(Router())}],
+def dialling_cluster(gateway: RelayGateway, tunnel_id: str) -> Part:
+    """Yields the cluster for one gateway of a relay. `tunnel_id` names our own gateway."""
+    cluster = Cluster(
+        name=f"{_cluster_prefix(gateway.datacenter)}~{gateway.label}",
+        connect_timeout=clusters.duration(tunnels.DIAL_TIMEOUT_S),
+        per_connection_buffer_limit_bytes={"value": clusters.BUFFER_BYTES_MAX},
+        circuit_breakers=clusters.circuit_breakers(),
+        transport_socket=tunnels.calling(gateway.datacenter, tunnels.entrance_name(tunnel_id)),
     )
-    manager.http2_protocol_options.MergeFromString(_UNLIMITED_RESETS)
-    return listeners.network_filter("http_connection_manager", manager)
+    options = cluster.upstream_bind_config.socket_options
+    options.extend(clusters.dead_peer_options(idle_s=KEEPALIVE_IDLE_S))
+    options.add(level=clusters.IPPROTO_TCP, name=_TCP_MAXSEG, int_value=SEGMENT_BYTES_MAX)
+    endpoint = ClusterEndpoint(gateway.host, gateway.port)
+    yield clusters.with_inline_endpoints(cluster, (Priority((endpoint,)),))
 
 
-def exit_listener(ordinary: XdsResource, tunnel_id: str) -> Part:
-    """Yields a copy of the gateway's listener without the chains that have source filters, and its cluster.
+def exit_listener(ordinary: XdsResource, bind: Bind) -> Part:
+    """Yields a copy of the gateway's listener without the chains that have source filters.
 
     The ordinary listener would see the gateway's own address as the source, and take the stream for that of
     a local caller (ADR 48).
@@ -126,14 +80,12 @@ def exit_listener(ordinary: XdsResource, tunnel_id: str) -> Part:
         for chain in original.filter_chains
         if not any(entry.HasField("config_discovery") for entry in chain.filters)
     )
-    path = f"@proconsul-{EXIT}-{digest_of(f'{tunnel_id}/{original.name}'.encode(), 8)}"
-    listener = listeners.inspecting_listener(listeners.Bind(EXIT, "", 0, path), public)
-    listener.ClearField("socket_options")  # they are for TCP
+    listener = listeners.inspecting_listener(bind, public)
+    listener.ClearField("socket_options")  # A local peer cannot vanish silently.
     listener.stat_prefix = f"mesh_gateway.{EXIT}"
     listener.default_filter_chain.CopyFrom(original.default_filter_chain)
-    yield clusters.socket_cluster(EXIT, path, clusters.CONNECT_TIMEOUT_S, "tcp")
     yield XdsResource.of(listener.name, listener)
 
 
-def _cluster_name(relay: str) -> str:
-    return f"tunnel-relay~{relay}"
+def _cluster_prefix(relay: str) -> str:
+    return f"tunnel-dial~{relay}"

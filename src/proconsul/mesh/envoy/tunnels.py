@@ -1,15 +1,17 @@
-"""What both ends of a reverse tunnel agree on: names, TLS and HTTP/2 (ADR 64).
+"""What both ends of a reverse tunnel agree on: names, addresses and TLS (ADR 79).
 
-A gateway of an outbound-only datacenter dials the gateways of the relays, which then send their streams back
-through that connection. `tunnel_relay` and `tunnel_spoke` have the resources of the two ends.
+A gateway of an outbound-only datacenter dials the gateways of the relays, which then send their calls back
+through those connections. `tunnel_relay` and `tunnel_spoke` have the resources of the two ends.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.base_pb2 import TransportSocket
-from envoy.config.core.v3.protocol_pb2 import Http2ProtocolOptions
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import SdsSecretConfig, Secret
 from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
     DownstreamTlsContext,
@@ -26,21 +28,20 @@ from proconsul.util.printable import plain_name
 
 STATISTICS = "mesh_gateway_tunnels"
 """The prefix of the filters that carry tunnels. The gateways' own filters log each call."""
-FIXED_CLUSTERS = ("tunnel~", "tunnel-relay~")
+SPLICER = "splicer"
+FIXED_CLUSTERS = ("tunnel~", "tunnel-relay~", "tunnel-dial~")
 """No option of the proxy applies to clusters with these prefixes, since tunnels rely on their settings."""
 LEAF_SECRET = "tunnel-leaf"
-SILENCE_S_MAX = 8
-"""Both ends give up after this time without a response. At 600 ms, TCP has then sent a packet four times."""
-HANDSHAKE_TIMEOUT_S = 5.0
+DIAL_TIMEOUT_S = 8.0
+"""For TCP and TLS. Until then, Linux repeats a SYN at least every 4 s."""
 SECRET_WAIT_S = 2.0
 """A gateway starts without its certificate after this time, since it may need its routes to get one."""
-STREAMS_MAX = 2048
-"""The limit for one tunnel. The receiver buffers up to two windows for each stream."""
 QUEUED_BYTES_MAX = 64 * 1024
-"""Pings and other calls wait behind the data that a tunnel has queued, so the queues are short."""
-_CONNECTION_WINDOW_BYTES = 1 << 30
-"""Stalled readers block the other streams of a tunnel only when they have filled this window.
-It does not bound memory, since Envoy renews it for buffered data whenever a reader takes a little."""
+"""Envoy's buffer towards the splicer, and for a legacy tunnel. A stalled call fills it."""
+_FIRST_ADDRESS = IPv4Address("127.128.0.0")
+BLOCK_ADDRESSES = 64
+_BLOCKS = (1 << 23) // BLOCK_ADDRESSES - 1
+"""The last block of 127.128.0.0/9 is left out, because it has the broadcast address."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -84,12 +85,51 @@ class GatewayTunnels:
 
 
 def tunnel_id(datacenter: str, node: str, service_id: str) -> str:
-    """Returns the name of a gateway's tunnels, which is also the server name that it dials.
+    """Returns the name of a gateway's tunnels.
 
     The names are reduced as in the federation state of a branch, so that both ends get the same result.
     """
     label = digest_of(f"{plain_name(node)}/{plain_name(service_id)}".lower().encode(), 8)
     return f"{label}.{datacenter.lower()}.proconsul-tunnel"
+
+
+def entrance_name(tunnel_id: str) -> str:
+    """Returns the server name that a gateway dials. Its legacy tunnels dial the ID itself."""
+    return f"spare-{tunnel_id}"
+
+
+def loopback_hosts(salt: str, names: Mapping[str, Iterable[str]]) -> dict[str, str]:
+    """Returns a loopback address for up to `BLOCK_ADDRESSES` names of each datacenter.
+
+    The addresses follow from hashes, so they stay when other sites come and go. Each datacenter has its own
+    block, so that a branch cannot displace another site by the names of its gateways. `salt` separates the
+    gateways on one machine.
+    """
+    hosts: dict[str, str] = {}
+    for datacenter, block in _slots(names, _BLOCKS, salt).items():
+        first = _FIRST_ADDRESS + block * BLOCK_ADDRESSES
+        slots = _slots(names[datacenter], BLOCK_ADDRESSES, salt)
+        hosts |= {name: str(first + slot) for name, slot in slots.items()}
+    return hosts
+
+
+def _slots(names: Iterable[str], count: int, salt: str) -> dict[str, int]:
+    """Gives up to `count` names distinct numbers below `count`, by hashing with linear probing."""
+    taken: dict[int, str] = {}
+    for name in sorted(set(names))[:count]:
+        slot = int(digest_of(f"{salt}/{name}".encode(), 8), 16) % count
+        while slot in taken:
+            slot = (slot + 1) % count
+        taken[slot] = name
+    return {name: slot for slot, name in taken.items()}
+
+
+def splicer_cluster(name: str, path: str) -> Cluster:
+    """Returns a cluster for one Unix socket of the splicer."""
+    cluster = Cluster(name=name, per_connection_buffer_limit_bytes={"value": QUEUED_BYTES_MAX})
+    cluster.load_assignment.cluster_name = name
+    cluster.load_assignment.endpoints.add().lb_endpoints.add().endpoint.address.pipe.path = path
+    return cluster
 
 
 def add_secrets(assembly: Assembly, tunnels: GatewayTunnels) -> None:
@@ -101,7 +141,7 @@ def add_secrets(assembly: Assembly, tunnels: GatewayTunnels) -> None:
 
 
 def _leaf_secret(leaf: tls.Leaf) -> Part:
-    """Yields the certificate that the gateway shows in both handshakes of a tunnel."""
+    """Yields the certificate that the gateway shows in the handshakes of tunnels."""
     secret = Secret(name=LEAF_SECRET)
     secret.tls_certificate.certificate_chain.inline_string = leaf.chain_pem
     secret.tls_certificate.private_key.inline_string = leaf.key_pem
@@ -132,23 +172,6 @@ def accepting(peer: str) -> TransportSocket:
 def calling(peer: str, server_name: str = "") -> TransportSocket:
     """Returns the socket of a TLS client that accepts only the gateways of this datacenter."""
     return _socket(UpstreamTlsContext(sni=server_name, max_session_keys={"value": 0}), peer)
-
-
-def http2_options(ping_interval_s: float, window_bytes: int) -> Http2ProtocolOptions:
-    """Returns the settings for one end. A tunnel takes all streams, as there may be no second one."""
-    return Http2ProtocolOptions(
-        allow_connect=True,
-        max_concurrent_streams={"value": 2 * STREAMS_MAX},
-        initial_stream_window_size={"value": window_bytes},
-        initial_connection_window_size={"value": _CONNECTION_WINDOW_BYTES},
-        # All streams may end together, which must not count as a flood.
-        max_outbound_frames={"value": 16 * STREAMS_MAX},
-        max_outbound_control_frames={"value": 4 * STREAMS_MAX},
-        connection_keepalive={
-            "interval": duration(ping_interval_s),
-            "timeout": duration(SILENCE_S_MAX),
-        },
-    )
 
 
 def _socket(context: tls.TlsContext, peer: str) -> TransportSocket:

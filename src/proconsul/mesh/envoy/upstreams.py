@@ -37,6 +37,7 @@ from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
 from proconsul.mesh.envoy.names import caller_hints, entry_cluster, target_cluster
 from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.splicer_plan import VISITOR_HINT
 
 
 class UpstreamTarget(Struct, frozen=True):
@@ -84,6 +85,8 @@ class ResolvedUpstream(Struct, frozen=True):
     chain: CompiledDiscoveryChain
     targets: Mapping[str, UpstreamTarget]
     config: Mapping[str, Any] | None = None
+    is_for_visitors: bool = False
+    """True at an API or ingress gateway."""
 
     @property
     def leases(self) -> Leases:
@@ -128,6 +131,12 @@ class _Cluster(Struct, frozen=True):
     peer: str
     branch: str
     caller_datacenter: str
+    marks_visitors: bool
+
+
+def add_visitor_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
+    """Adds the clusters of an API or ingress gateway, whose calls have their own budget at a relay."""
+    add_clusters(assembly, source, replace(upstream, is_for_visitors=True))
 
 
 def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
@@ -232,6 +241,7 @@ def _add_stage(
         peer=targets[0].peer if targets[0].roots else "",
         branch=targets[0].datacenter if targets[0].branch_roots else "",
         caller_datacenter=targets[0].caller_datacenter,
+        marks_visitors=upstream.is_for_visitors and targets[0].is_remote,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -286,6 +296,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     # Servers in Go refuse a handshake that offers no protocol that they know.
     alpn = (
         *caller_hints(wanted.source, wanted.caller_datacenter),
+        *([VISITOR_HINT] if wanted.marks_visitors else []),
         *clusters.alpn_of(wanted.protocol),
     )
     if wanted.is_plain and settings.text("envoy_cluster_json"):

@@ -23,7 +23,7 @@ from proconsul.mesh.envoy_process.overload import limit_heap
 from proconsul.mesh.envoy_process.tunnel_extensions import tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.portable import memory_file
-from proconsul.util.defaults import ADMIN_PORT_KEY, TUNNELS_KEY
+from proconsul.util.defaults import ADMIN_PORT_KEY, SPLICER_KEY, TUNNELS_KEY
 from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
@@ -92,6 +92,7 @@ class Bootstrap:
     """The secret with which the agent reads the statistics. If it is empty, the agent cannot."""
     has_tunnels: bool = False
     """True for a mesh gateway whose Envoy is known to have reverse tunnels."""
+    splicer_directory: str = ""
     heap_bytes_max: int = 0
     """Envoy sheds load as its heap approaches this size. 0 is no limit."""
 
@@ -141,6 +142,8 @@ class Bootstrap:
         if self.has_tunnels:
             document["bootstrap_extensions"] = tunnel_extensions()
             document["node"]["metadata"][TUNNELS_KEY] = "1"
+        if self.splicer_directory:
+            document["node"]["metadata"][SPLICER_KEY] = self.splicer_directory
         return document
 
     def as_json(self) -> bytes:

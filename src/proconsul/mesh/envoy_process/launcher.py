@@ -44,6 +44,7 @@ from proconsul.mesh.proxy_lookup import (
     registration,
     sidecar_id,
 )
+from proconsul.mesh.splicer.launch import start_splicer
 from proconsul.net import trust
 from proconsul.runtime import portable
 from proconsul.util.address import Address, host_port
@@ -114,13 +115,25 @@ class EnvoyLauncher:
         version = reported_version(binary) or self._options.envoy_version
         bootstrap = _with_short_paths(self._bootstrap(service, version))
         if not Settings(service.proxy.config).text(TEMPLATE_SETTING):
-            bootstrap = hide_token(bootstrap)
+            bootstrap = hide_token(self._with_splicer(bootstrap))
         bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
         drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
         if bootstrap.has_tunnels:
             arguments = with_quiet_tunnels(arguments)
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
+
+    def _with_splicer(self, bootstrap: Bootstrap) -> Bootstrap:
+        """Every mesh gateway gets one, so that its first outbound-only site needs no restart."""
+        if not bootstrap.has_tunnels or bootstrap.node_name:
+            return bootstrap
+        try:
+            return replace(bootstrap, splicer_directory=start_splicer())
+        except OSError as error:
+            self._report(
+                f"==> Outbound-only sites get only the legacy tunnel, since the splicer failed: {error}"
+            )
+            return bootstrap
 
     def _find_or_register(self) -> AgentService:
         options = self._options

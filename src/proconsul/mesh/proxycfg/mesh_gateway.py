@@ -138,6 +138,7 @@ def mesh_gateway_snapshot(
         peer_routes=to_peers.value,
         sources=sources,
         tunnels=tunnels,
+        splicer_directory=inputs.splicer_directory,
         banner=fault,
         cutoffs=min(map(int, inputs.linger("cutoffs", counts, CUTOFF_DELAY_S))),
     )

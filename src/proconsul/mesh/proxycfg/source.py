@@ -248,17 +248,19 @@ class ProxySource:
         *,
         stands_by: bool = True,
         has_tunnels: bool = False,
+        splicer_directory: str = "",
         envoy_version: tuple[int, ...] = (),
     ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
-        With `stands_by`, the inputs stay current for the next Envoy. `has_tunnels` describes the bootstrap.
+        With `stands_by`, the inputs stay current for the next Envoy. The later arguments describe Envoy.
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
         proxy = await self._authorize(proxy_id, token)
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.attach(naming_domain)
             state.inputs.envoy_has_tunnels = has_tunnels
+            state.inputs.splicer_directory = splicer_directory
             state.inputs.envoy_version = envoy_version
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
-from proconsul.util.defaults import TUNNELS_KEY
+from proconsul.util.defaults import SPLICER_KEY, TUNNELS_KEY
 from proconsul.util.errors import WireError
 
 NAME_CHARS_MAX = 4096
@@ -23,6 +23,8 @@ class EnvoyTraits(NamedTuple):
     """True if its bootstrap has the extensions for reverse tunnels."""
     version: tuple[int, ...] = ()
     """Major, minor and patch, or nothing if it is unknown."""
+    splicer_directory: str = ""
+    """The agent never opens it, and only names it in the resources of this Envoy."""
 
 
 class ProxyId(NamedTuple):
@@ -48,12 +50,15 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
         raise WireError(f"more than {NAMES_MAX} names in one discovery request")
     metadata = message.node.metadata.entries[:METADATA_MAX]
     node = next((row.value.string_value for row in metadata if row.key == "node_name"), "")
+    splicer = next((row.value.string_value for row in metadata if row.key == SPLICER_KEY), "")
+    if len(splicer) > NAME_CHARS_MAX:
+        raise WireError(f"the directory of a splicer exceeds {NAME_CHARS_MAX} characters")
     if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
     has_tunnels = any(row.key == TUNNELS_KEY for row in metadata)
     numbers = message.node.build.version
     version = (numbers.major, numbers.minor, numbers.patch) if numbers.major else ()
-    return ProxyId(message.node.id, node, EnvoyTraits(has_tunnels, version)), DeltaRequest(
+    return ProxyId(message.node.id, node, EnvoyTraits(has_tunnels, version, splicer)), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

@@ -19,11 +19,11 @@ from proconsul.domain.mesh.ca.anchors import AnchorSet, Cutoffs, MeshAnchors, Tr
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
 from proconsul.mesh.envoy.leases import are_renewed
+from proconsul.mesh.envoy.legacy_tunnels.relay import STAND_IN_PORT, stand_in_hosts
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
-from proconsul.mesh.envoy.tunnel_relay import STAND_IN_PORT, stand_in_hosts
 from proconsul.mesh.envoy.tunnels import TunnelledGateway
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
 from proconsul.rpc import methods

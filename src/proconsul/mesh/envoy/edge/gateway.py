@@ -52,7 +52,7 @@ from proconsul.mesh.envoy.edge.policies import add_policies, limit_port, limits_
 from proconsul.mesh.envoy.edge.redirects import add_offloaded, add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
-from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_clusters
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters
 
 _Certificates = Mapping[tuple[str, str], ShownCertificate]
 """By the kind and the name of their entries."""
@@ -86,7 +86,9 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     certificates = _add_certificates(assembly, snapshot.certificates)
     binding = _bind(assembly, snapshot, certificates)
     for name in sorted(binding.backends):
-        assembly.share_group(name, (gateway, name), add_clusters, gateway, snapshot.upstreams[name])
+        assembly.share_group(
+            name, (gateway, name), add_visitor_clusters, gateway, snapshot.upstreams[name]
+        )
     ports = listeners_by_port(binding)
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:

@@ -1,0 +1,4 @@
+"""The splicer: a gateway's helper process, which joins calls to connections that a site has dialled (ADR 79).
+
+Every mesh gateway runs one, so this package imports no third-party library.
+"""

@@ -1,0 +1,135 @@
+"""Moves the bytes of a call between two sockets, through a pipe and within the kernel (splice(2)).
+
+Between the splicers, the bytes travel in frames. Envoy reports a broken connection to a Unix socket as an
+ordinary end of file, so only the empty frame at the end tells a whole transfer from a broken one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import socket
+import sys
+import termios
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from proconsul.mesh.splicer.protocol import LENGTH_BYTES
+from proconsul.mesh.splicer.sockets import BareSocket
+
+RESET_DELAY_S = 0.1
+"""Envoy discards unsent data when it gets a reset, so it first gets time to pass on a last short message."""
+IDLE_PIPES_MAX = 16
+
+
+class Copier:
+    """Lends a pipe only while data is in it, so that an idle call costs two descriptors."""
+
+    def __init__(self) -> None:
+        self._idle: list[tuple[int, int]] = []
+
+    def close(self) -> None:
+        while self._idle:
+            _close_pipe(self._idle.pop())
+
+    async def carry(
+        self,
+        call: BareSocket,
+        carrier: BareSocket,
+        wait_for_start: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Copies until both directions have ended. After any failure, it resets `call`.
+
+        `carrier` leads to the other splicer. Its frames begin when `wait_for_start` has returned.
+        """
+        try:
+            async with asyncio.TaskGroup() as group:
+                sending = group.create_task(self._send_frames(call, carrier))
+                if wait_for_start:
+                    await wait_for_start()
+                # A failed write consumes the socket's error, after which a read would see an orderly
+                # end. This runs in the group's own task, so its failure cancels the reader first.
+                await self._receive_frames(carrier, call)
+                watching = group.create_task(carrier.wait_readable())
+                await asyncio.wait([sending, watching], return_when=asyncio.FIRST_COMPLETED)
+                watching.cancel()
+                if not sending.done():
+                    raise ConnectionError("the other splicer has closed before our last frame")
+        except* OSError:
+            carrier.close()
+            await asyncio.sleep(RESET_DELAY_S)
+            call.reset()
+
+    async def _send_frames(self, call: BareSocket, carrier: BareSocket) -> None:
+        while True:
+            count = await wait_for_data(call)
+            await self.move(call, carrier, count, count.to_bytes(LENGTH_BYTES))
+            if not count:
+                return
+
+    async def _receive_frames(self, carrier: BareSocket, call: BareSocket) -> None:
+        while count := int.from_bytes(await carrier.read_exactly(LENGTH_BYTES)):
+            await self.move(carrier, call, count)
+        call.raw.shutdown(socket.SHUT_WR)
+
+    async def move(
+        self, source: BareSocket, target: BareSocket, count: int, header: bytes = b""
+    ) -> None:
+        """Writes the header, and the next `count` bytes of `source`. Raises `OSError`."""
+        while True:
+            with self._pipe() as (outlet, inlet):
+                # The header shares the pipe, or it would become a packet of its own.
+                queued = os.write(inlet, header) if header else 0
+                header = b""
+                taken = _fill(source, inlet, count) if count else 0
+                await _drain(outlet, target, queued + taken)
+            count -= taken
+            if not count:
+                return
+            await source.wait_readable()
+
+    @contextmanager
+    def _pipe(self) -> Iterator[tuple[int, int]]:
+        pipe = self._idle.pop() if self._idle else os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        try:
+            yield pipe
+        except BaseException:
+            _close_pipe(pipe)  # It may still hold data, which must not reach another call.
+            raise
+        if len(self._idle) < IDLE_PIPES_MAX:
+            self._idle.append(pipe)
+        else:
+            _close_pipe(pipe)
+
+
+async def wait_for_data(source: BareSocket) -> int:
+    """Returns how many bytes can be read, or 0 at an orderly end. Raises `OSError`."""
+    while True:
+        await source.wait_readable()
+        unread = fcntl.ioctl(source.fileno(), termios.FIONREAD, bytes(4))
+        with suppress(BlockingIOError):
+            return int.from_bytes(unread, sys.byteorder) or len(source.raw.recv(1, socket.MSG_PEEK))
+
+
+def _fill(source: BareSocket, inlet: int, count: int) -> int:
+    try:
+        taken = os.splice(source.fileno(), inlet, count, flags=os.SPLICE_F_NONBLOCK)
+    except BlockingIOError:
+        return 0
+    if not taken:
+        raise ConnectionError("the connection ended within a frame")
+    return taken
+
+
+async def _drain(outlet: int, target: BareSocket, count: int) -> None:
+    while count:
+        try:
+            count -= os.splice(outlet, target.fileno(), count, flags=os.SPLICE_F_NONBLOCK)
+        except BlockingIOError:
+            await target.wait_writable()
+
+
+def _close_pipe(pipe: tuple[int, int]) -> None:
+    for descriptor in pipe:
+        os.close(descriptor)

@@ -1,0 +1,85 @@
+"""Starts a splicer from the process that is about to become Envoy, and ties their lives together (ADR 79)."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+START_TIMEOUT_S = 60.0
+PARENT_BYTES_MAX = 47
+"""The path of a Unix socket has at most 107 bytes."""
+_PROGRAM = (
+    "import sys; sys.path.append(sys.argv[1]);"
+    " from proconsul.mesh.splicer.main import main; main(sys.argv[2])"
+)
+
+
+class SplicerProcess(NamedTuple):
+    pid: int
+    directory: str
+    """It has the Unix sockets. Its mode keeps other users from acting as the gateway or as a site."""
+    lifeline: socket.socket
+    """The splicer ends when this is closed."""
+
+
+def spawn_splicer() -> SplicerProcess:
+    """Returns a splicer that accepts plans. It inherits no token. Raises `OSError`."""
+    with ExitStack() as undo:
+        directory = _make_directory()
+        undo.callback(shutil.rmtree, directory, ignore_errors=True)
+        lifeline, its_end = socket.socketpair()
+        undo.callback(lifeline.close)
+        with its_end:
+            pid = os.posix_spawn(
+                sys.executable,
+                [sys.executable, "-ISB", "-c", _PROGRAM, str(Path(__file__).parents[3]), directory],
+                {
+                    name: os.environ[name]
+                    for name in ("LD_LIBRARY_PATH", "TZ")
+                    if name in os.environ
+                },
+                file_actions=[(os.POSIX_SPAWN_DUP2, its_end.fileno(), 0)],
+                setpgroup=0,
+            )
+        lifeline.settimeout(START_TIMEOUT_S)
+        if not lifeline.recv(1):
+            raise ChildProcessError("it has ended at its start")
+        undo.pop_all()
+    return SplicerProcess(pid, directory, lifeline)
+
+
+def start_splicer() -> str:
+    """Starts the splicer of this process, and returns its directory. Raises `OSError`.
+
+    If the splicer ends, the kernel kills this process, also after an exec. A service manager then restarts
+    both, and no gateway looks healthy without its tunnels.
+    """
+    splicer = spawn_splicer()
+    lifeline = splicer.lifeline.detach()
+    os.set_inheritable(lifeline, True)
+    fcntl.fcntl(lifeline, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+    return splicer.directory
+
+
+def _make_directory() -> str:
+    """Prefers the places that no program cleans by age."""
+    for parent in (
+        os.environ.get("RUNTIME_DIRECTORY"),
+        "/dev/shm",
+        os.environ.get("TMPDIR"),
+        "/tmp",
+    ):
+        if parent and len(os.fsencode(parent)) <= PARENT_BYTES_MAX:
+            with suppress(OSError):
+                return tempfile.mkdtemp(prefix="proconsul-splicer-", dir=parent)
+    raise PermissionError("it cannot create a directory: set TMPDIR to a short, writable path")

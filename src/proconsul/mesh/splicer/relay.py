@@ -1,0 +1,140 @@
+"""The splicer's work at a relay: it stands in for each gateway of an outbound-only site (ADR 79).
+
+Envoy has authenticated the site, and has chosen the Unix socket by that identity. Nothing that a site sends
+names a site or a gateway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import socket
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+
+from proconsul.domain.federation.gateway_banner import (
+    BANNER_NODE,
+    PADDED_PROTOCOL,
+    PADDING_BYTES,
+    Banner,
+)
+from proconsul.mesh.splicer import legacy, protocol, sockets
+from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind
+from proconsul.mesh.splicer.copying import Copier
+from proconsul.mesh.splicer.sockets import BareSocket
+from proconsul.mesh.splicer.spares import Spare, SpareStock
+from proconsul.mesh.splicer_plan import SERVERS_PORT, SERVICES_PORT, VISITOR_HINT, SiteGateway
+from proconsul.runtime.scope import TaskScope
+
+log = logging.getLogger("proconsul.splicer")
+
+SETUP_TIMEOUT_S = 10.0
+"""The time for each step before a call runs. Callers give up sooner."""
+SUSPICION_S = 2.5
+"""If a spare is silent for this long, the others are replaced before the caller's next attempt."""
+WARNING_INTERVAL_S = 60.0
+HELLO_BYTES_MAX = 4096
+_CHECK_NAMES = tuple(f"{label}.{BANNER_NODE}.server.".encode() for label in ("servers", "services"))
+
+
+class StandIn:
+    """Accepts the calls for one gateway of a site, and that gateway's connections."""
+
+    def __init__(
+        self, gateway: SiteGateway, scope: TaskScope, copier: Copier, budgets: CallBudgets
+    ) -> None:
+        """Raises `OSError` if it cannot listen."""
+        self._gateway = gateway
+        self._copier = copier
+        self._budgets = budgets
+        self._warned_at = -math.inf
+        self.stock: SpareStock | None = None
+        with ExitStack() as stack:
+            for address, serve in (
+                (gateway.path, self._serve_site),
+                ((gateway.host, SERVICES_PORT), partial(self._serve_call, CallKind.SERVICES)),
+                ((gateway.host, SERVERS_PORT), partial(self._serve_call, CallKind.SERVERS)),
+            ):
+                stack.callback(sockets.Acceptor(scope, address, serve).close)
+            self._acceptors = stack.pop_all()
+
+    def close(self) -> None:
+        """Open calls go on. Envoy ends those of a site that is no longer trusted."""
+        self._acceptors.close()
+        self._set_stock(None)
+
+    def _set_stock(self, stock: SpareStock | None) -> None:
+        if self.stock:
+            self.stock.close()
+        self.stock = stock
+
+    async def _serve_site(self, connection: BareSocket) -> None:
+        async with asyncio.timeout(SETUP_TIMEOUT_S):
+            greeting = await connection.read_exactly(1 + protocol.SESSION_ID_BYTES)
+        if greeting.startswith(protocol.CONTROL):
+            await self._run_session(SpareStock(greeting[1:], connection))
+        elif self.stock and greeting == protocol.SPARE + self.stock.session_id:
+            await self.stock.keep(connection)
+
+    async def _run_session(self, stock: SpareStock) -> None:
+        """The newest session wins, because a site is the first to notice that its address has changed."""
+        self._set_stock(stock)
+        try:
+            await stock.run()
+        except OSError as error:
+            self._warn(f"a tunnel of {self._gateway.datacenter} has ended: {error}")
+        finally:
+            if self.stock is stock:
+                self._set_stock(None)
+
+    async def _serve_call(self, kind: CallKind, call: BareSocket) -> None:
+        """Envoy has waited for the whole ClientHello. A caller that forges a name in it gains nothing."""
+        async with asyncio.timeout(SETUP_TIMEOUT_S):
+            hello = await call.read(HELLO_BYTES_MAX, socket.MSG_PEEK)
+            if self.stock and any(name in hello for name in _CHECK_NAMES):
+                await self.stock.wait_until_usable()
+                await _pass_check(call)
+                return
+        if kind is CallKind.SERVICES and VISITOR_HINT.encode() in hello:
+            kind = CallKind.VISITORS
+        try:
+            with self._budgets.admit(self._gateway.datacenter, kind):
+                if self.stock:
+                    await self._carry(kind, call)
+                else:
+                    await legacy.pass_call(self._gateway, call, self._copier)
+        except BudgetSpentError as error:
+            self._warn(f"{error}, so further ones are refused")
+
+    async def _carry(self, kind: CallKind, call: BareSocket) -> None:
+        spare = None
+        async with asyncio.timeout(SETUP_TIMEOUT_S):
+            while spare is None and self.stock:
+                spare = await self.stock.take(kind)
+        if spare:
+            with closing(spare):
+                spare.connection.send(protocol.START)
+                await self._copier.carry(call, spare.connection, partial(self._confirm, spare))
+
+    async def _confirm(self, spare: Spare) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SUSPICION_S):
+                await spare.has_responded.wait()
+            return
+        if self.stock:
+            self.stock.replace_old_spares()
+        async with asyncio.timeout(SETUP_TIMEOUT_S):
+            await spare.has_responded.wait()
+
+    def _warn(self, message: str) -> None:
+        now = asyncio.get_running_loop().time()
+        if now - self._warned_at >= WARNING_INTERVAL_S:
+            self._warned_at = now
+            log.warning("%s", message)
+
+
+async def _pass_check(check: BareSocket) -> None:
+    """Responds in the site's place, so that no health check costs it a connection."""
+    is_padded = PADDED_PROTOCOL.encode() in await check.read(HELLO_BYTES_MAX)
+    check.send(b"." * PADDING_BYTES * is_padded + Banner.READY.encode())

@@ -1,0 +1,67 @@
+"""The configuration of a gateway's splicer, which Envoy passes on as the payload of a health check (ADR 79).
+
+The agent may be of a later release than the splicer. So fields are only ever added, at the end of a row.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+PLAN_SOCKET = "plan"
+"""The name of the socket in the splicer's directory that accepts plans."""
+APPLIED = b"applied\n"
+SERVICES_PORT = 8307
+SERVERS_PORT = 8308
+"""The ports of a stand-in. At a site, the exit has the first, and the legacy gate has the second."""
+VISITOR_HINT = "proconsul-visitor"
+"""An API or ingress gateway offers this ALPN name, so that its calls count against the budget of visitors."""
+LABEL_TLV = 0xE0
+"""The field of a PROXY header in which the splicer names the gateway that Envoy is to dial."""
+
+
+class SiteGateway(NamedTuple):
+    """A gateway that dials this relay."""
+
+    datacenter: str
+    path: str
+    """The Unix socket to which Envoy passes only that gateway's authenticated connections."""
+    host: str
+    """The loopback address of its stand-in."""
+    legacy_host: str = ""
+    legacy_port: int = 0
+    """The stand-in of its legacy tunnel, if any."""
+
+
+class RelayGateway(NamedTuple):
+    """A gateway that this site dials."""
+
+    datacenter: str
+    path: str
+    """The Unix socket from which Envoy leads to that relay, with mutual TLS."""
+    label: str
+    host: str
+    port: int
+    exit_host: str
+    legacy_host: str = ""
+    """The loopback address that Envoy dials for its legacy tunnel, if any."""
+
+
+class SplicerPlan(NamedTuple):
+    """All gateways with which this one has tunnels."""
+
+    sites: tuple[SiteGateway, ...] = ()
+    relays: tuple[RelayGateway, ...] = ()
+
+    def encode(self) -> bytes:
+        """Returns one line of JSON."""
+        return json.dumps(self).encode() + b"\n"
+
+    @classmethod
+    def decode(cls, line: bytes) -> SplicerPlan:
+        """Ignores the fields of later releases. Raises ValueError or TypeError."""
+        sites, relays, *_ = json.loads(line)
+        return cls(
+            tuple(SiteGateway(*row[: len(SiteGateway._fields)]) for row in sites),
+            tuple(RelayGateway(*row[: len(RelayGateway._fields)]) for row in relays),
+        )

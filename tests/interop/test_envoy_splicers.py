@@ -1,0 +1,204 @@
+"""Tunnels between real Envoys and splicers: hostile ends, broken transfers and older gateways (ADR 79)."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from proconsul.domain.federation.gateway_banner import (
+    ADMITTED,
+    BANNER_NODE,
+    Banner,
+    GatewayAdmission,
+    client_hello,
+)
+from proconsul.domain.mesh.ca.types import IssuedCert
+from proconsul.mesh.envoy import tunnels
+from proconsul.mesh.splicer import protocol
+from proconsul.mesh.splicer_plan import SERVICES_PORT
+from tests.interop.envoy_support import Client, connect, eventually
+from tests.interop.test_envoy_tunnels import download_slowly, plain_service, send
+from tests.interop.tunnel_support import Gateway, Sites, running_sites, wait_until_cut, works
+
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
+
+
+@pytest.fixture
+async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
+    async with running_sites(tmp_path) as running:
+        running.has_splicers = True
+        yield running
+
+
+async def has_spares(relay: Gateway, sessions: int = 1) -> None:
+    """Waits for the control connection and the four spares of each session, and for no legacy tunnel."""
+    await eventually(lambda: relay.tap.spares >= 5 * sessions and not relay.tap.tunnels, "spares")
+
+
+async def response(address: tuple[str, int], name: str) -> bytes:
+    client = await send(address, client_hello(name))
+    data = b""
+    with suppress(ConnectionResetError):
+        data = await client.reader.read(999)
+    await client.close()
+    return data
+
+
+async def opens_session(
+    sites: Sites, hub: Gateway, victim: Gateway, leaf: IssuedCert | None
+) -> bool:
+    with suppress(OSError):
+        client = await connect(
+            hub.address, sites.hostile_context(leaf), tunnels.entrance_name(victim.id)
+        )
+        try:
+            client.writer.write(protocol.CONTROL + bytes(protocol.SESSION_ID_BYTES))
+            return await client.reader.read(1) == protocol.DIAL
+        finally:
+            await client.close()
+    return False
+
+
+async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(sites: Sites) -> None:
+    ship = await sites.register("ship")
+    hub, shop = await sites.start("hub", "shop", workers=4)
+    await has_spares(hub)
+    running = await sites.call(hub, "shop")
+    for forged in (
+        None,
+        ship.leaf,
+        sites.signers["ship"].gateway_leaf("shop"),
+        sites.root.gateway_leaf("shop"),
+        sites.signers["shop"].gateway_leaf("ship"),
+        sites.signers["shop"].leaf("web", datacenter="shop"),
+    ):
+        assert not await opens_session(sites, hub, shop, forged)
+    assert await opens_session(sites, hub, ship, ship.leaf)
+    for client in await asyncio.gather(*(sites.attempt(hub, "shop") for _ in range(40))):
+        assert await works(client)
+    assert b"web.default" not in hub.tap.seen
+    assert await opens_session(sites, hub, shop, shop.leaf)
+    assert await works(running)
+
+    shop.leaf = None
+    sites.anchors["shop"] = sites.anchors["ship"]
+    sites.cut_off(branches={"shop": 1})
+    await wait_until_cut(running)
+    assert await sites.attempt(hub, "shop") is None
+
+
+async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(sites: Sites) -> None:
+    hub, shop = await sites.start("hub", "shop")
+    await has_spares(hub)
+    running = await sites.call(hub, "shop")
+    host = re.findall(rf"::([\d.]+):{SERVICES_PORT}::", await hub.envoy.admin_get("/clusters"))[0]
+    for name in GatewayAdmission:
+        assert ADMITTED.encode() in await response(shop.address, name)
+        is_admitted = ADMITTED.encode() in await response((host, SERVICES_PORT), name)
+        assert is_admitted == (name is GatewayAdmission.ANYBODY)
+    banner = await response((host, SERVICES_PORT), f"{BANNER_NODE}.server.shop.consul")
+    assert banner == Banner.READY.encode()
+
+    hub.leaf = sites.root.gateway_leaf("no-relay")
+    sites.cut_off(services={"/gateway": 1})
+    await wait_until_cut(running)
+    await shop.envoy.shows("/stats?usedonly&filter=tunnel-dial", "ssl.fail_verify_san")
+    assert await sites.attempt(hub, "shop") is None
+
+
+@pytest.mark.extended
+async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: Sites) -> None:
+    hub1, hub2 = await sites.start("hub1", "hub2", workers=2)
+    (shop1,) = await sites.start("shop1")
+    await has_spares(hub2)
+    running = await sites.call(hub2, "shop")
+    depot, _, ship = await sites.start("depot", "shop2", "ship")
+    for relay in (hub1, hub2, depot):
+        await has_spares(relay, sessions=3)
+    assert await works(await sites.call(ship, "shop"))
+    hub1.envoy.process.kill()
+    del sites.gateways["hub1"]
+    shop1.leaf = sites.signers["shop"].gateway_leaf("shop")
+    sites.configure()
+    await asyncio.sleep(3)
+    assert await works(running)
+    for gateway in (hub2, shop1):
+        gateway.envoy.process.kill()
+        gateway.envoy.process.wait()
+    assert await works(await sites.call(ship, "shop"))
+
+
+@pytest.mark.extended
+async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sites: Sites) -> None:
+    hub, shop = await sites.start("hub", "shop")
+    await has_spares(hub)
+    await asyncio.sleep(3)
+    hub.tap.seen.clear()
+    logged = shop.envoy.log.read_text()
+    passed = await hub.count("health_check.success")
+    await asyncio.sleep(40)
+    assert await hub.count("health_check.success") > passed
+    assert len(hub.tap.seen) < 500
+    assert shop.envoy.log.read_text() == logged
+    assert await shop.count("tunnel-relay.*cx_total") < 5
+    hub.tap.forget()
+    await asyncio.sleep(14)
+    assert await works(await sites.attempt(hub, "shop"))
+
+
+@pytest.mark.extended
+async def test_a_slow_caller_gets_all_of_a_large_response(sites: Sites) -> None:
+    assert await download_slowly(sites, 40_000_000) == 40_000_000
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("caller", ["hub", "ship"])
+async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, caller: str) -> None:
+    was_reset = asyncio.Event()
+
+    async def respond(client: Client) -> None:
+        client.writer.write(b"x")
+        try:
+            await client.reader.read()
+        except ConnectionResetError:
+            was_reset.set()
+
+    await sites.start("ship")
+    async with plain_service(sites, respond) as hub:
+        await has_spares(hub, sessions=2)
+        await hub.envoy.shows("/clusters", "failed_active_hc", is_present=False)
+        client = await send(sites.gateways[caller].address)
+        assert await client.reader.read(1) == b"x"
+        hub.tap.close_spares()
+        with pytest.raises(ConnectionResetError):
+            await client.reader.read()
+        await was_reset.wait()
+        await client.close()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("order", [("hub", "shop"), ("shop", "hub")], ids="-".join)
+async def test_the_legacy_tunnel_is_used_only_while_one_end_needs_it(
+    sites: Sites, order: tuple[str, str]
+) -> None:
+    await sites.start(order[0])
+    sites.has_splicers = False
+    (later,) = await sites.start(order[1])
+    hub = sites.gateways["hub"]
+    for has_splicer in (True, False):
+        assert await works(await sites.call(hub, "shop"))
+        assert hub.tap.tunnels == has_splicer
+        await asyncio.sleep(8)
+        later.envoy.process.kill()
+        later.envoy.process.wait()
+        sites.has_splicers = has_splicer
+        await sites.run(later)
+        if has_splicer:
+            await has_spares(hub)
+    assert await works(await sites.call(hub, "shop"))
+    assert hub.tap.tunnels == 1
