@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from proconsul.dev import netns
-from tests.e2e.setup_federation import Node
+from tests.e2e.setup_federation import WITH_BUILD, Node
 from tests.e2e.typed_machines import ALL_OPEN, Machine, only_gateways, some_machines
 from tests.support import peers
 
@@ -71,8 +71,10 @@ class NatSite(Node):
 
 
 @contextmanager
-def nat_sites(directory: Path, *names: str) -> Iterator[tuple[Node, list[NatSite]]]:
-    """Yields the running primary dc1, and sites that have not joined yet."""
+def nat_sites(
+    directory: Path, *names: str, build: Path | None = None
+) -> Iterator[tuple[Node, list[NatSite]]]:
+    """Yields the running primary dc1, and sites that have not joined yet. All run `build`, if given."""
     peers.namespaces()
     with ExitStack() as stack:
         numbers = range(1, len(names) + 2)
@@ -91,6 +93,8 @@ def nat_sites(directory: Path, *names: str) -> Iterator[tuple[Node, list[NatSite
             sites[-1].set_private_address(SITE_ADDRESS)
         for node in (hub, *sites):
             node.run(f"PATH={Path(peers.envoy()).parent}:$PATH")
+            if build:
+                node.run(f"BUILD={build}; {WITH_BUILD}")
         assert not hub.set_up()
         hub.run("export CONSUL_HTTP_TOKEN=$(cat own/config/tokens/management)")
         hub.wait_until_ready()

@@ -14,7 +14,7 @@ from tests.support import peers
 HEAL_S = 120.0
 CALL = "curl -sS -m 10 localhost:5000"
 GET = "curl -sS -m 10 -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500/v1"
-_WITH_BUILD = 'proconsul() { PYTHONPATH=$BUILD python -m proconsul "$@"; }'
+WITH_BUILD = 'proconsul() { PYTHONPATH=$BUILD python -m proconsul "$@"; }'
 _STARTS = {
     "api": """echo 'service { name = "api", port = 8080, connect { sidecar_service {} } }' > api.hcl
 mkdir www && echo "hello from dc2" > www/index.html
@@ -145,7 +145,7 @@ def setup_federation(
     rules = only_gateways(numbers[: len(dc1)], numbers[len(dc1) :])
     with some_machines(directory, numbers, rules) as shells:
         for shell in shells:
-            shell.types(f"PATH={Path(peers.envoy()).parent}:$PATH BUILD={build}; {_WITH_BUILD}")
+            shell.types(f"PATH={Path(peers.envoy()).parent}:$PATH BUILD={build}; {WITH_BUILD}")
         federation = SetupFederation(
             [Node(shell, *row) for shell, row in zip(shells, rows, strict=True)]
         )

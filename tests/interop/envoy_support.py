@@ -133,6 +133,7 @@ async def running_envoy(
     *,
     drains_quickly: bool = False,
     has_tunnels: bool = False,
+    splicer_directory: str = "",
     workers: int = 1,
 ) -> AsyncIterator[EnvoyProcess]:
     """Yields an Envoy that is still starting, so that several start concurrently.
@@ -148,6 +149,7 @@ async def running_envoy(
         admin,
         token="a-token",
         has_tunnels=has_tunnels,
+        splicer_directory=splicer_directory,
     )
     config = folder / f"{proxy_id}.json"
     document = json.loads(bootstrap.as_json())

@@ -24,6 +24,7 @@ from proconsul.mesh.splicer_plan import SERVICES_PORT
 from tests.interop.envoy_support import Client, connect, eventually
 from tests.interop.test_envoy_tunnels import download_slowly, plain_service, send
 from tests.interop.tunnel_support import Gateway, Sites, running_sites, wait_until_cut, works
+from tests.support.simulation.envoy import MARK
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
 
@@ -40,8 +41,8 @@ async def has_spares(relay: Gateway, sessions: int = 1) -> None:
     await eventually(lambda: relay.tap.spares >= 5 * sessions and not relay.tap.tunnels, "spares")
 
 
-async def response(address: tuple[str, int], name: str) -> bytes:
-    client = await send(address, client_hello(name))
+async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> bytes:
+    client = await send(address, marks + client_hello(name))
     data = b""
     with suppress(ConnectionResetError):
         data = await client.reader.read(999)
@@ -202,3 +203,19 @@ async def test_the_legacy_tunnel_is_used_only_while_one_end_needs_it(
             await has_spares(hub)
     assert await works(await sites.call(hub, "shop"))
     assert hub.tap.tunnels == 1
+
+
+@pytest.mark.extended
+async def test_banners_arrive_although_a_reset_follows_them(sites: Sites) -> None:
+    hub, depot, _, ship = await sites.start("hub", "depot", "shop", "ship")
+    for gateway in (hub, depot, ship):
+        await gateway.envoy.shows("/clusters", "failed_active_hc", is_present=False)
+    two_relays = 2 * MARK
+    for source, marks, name in (
+        (ship, b"", "shop"),
+        (hub, b"", "depot"),
+        (hub, two_relays, "depot"),
+    ):
+        banner = f"{BANNER_NODE}.server.{name}.consul"
+        responses = [await response(source.address, banner, marks) for _ in range(100)]
+        assert responses.count(Banner.READY.encode()) == 100, (source.name, marks, name)

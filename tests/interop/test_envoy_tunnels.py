@@ -211,7 +211,7 @@ async def plain_service(
     async with await asyncio.start_server(serve, HOST, 0) as server:
         sites.backend.port = server.sockets[0].getsockname()[1]
         hub, _ = await sites.start("hub", "shop")
-        await hub.envoy.shows("/stats?usedonly", "health_check.success")
+        await hub.envoy.shows("/stats?usedonly&filter=shop", "health_check.success")
         yield hub
 
 

@@ -218,6 +218,7 @@ class Sites:
             self._folder,
             drains_quickly=True,
             has_tunnels=True,
+            splicer_directory=gateway.splicer.directory if gateway.splicer else "",
             workers=workers,
         )
         gateway.envoy = await self._stack.enter_async_context(envoy)

@@ -78,6 +78,10 @@ class WanLink:
     """The share of packets that are dropped in each direction, from 0 to 1."""
     bytes_per_s: float = 0.0
     """The bandwidth of each WAN address for sending. 0 means no limit."""
+    queue_s_max: float = 0.5
+    """A link with limited bandwidth drops packets that would wait longer."""
+    packet_bytes_max: float = 1500
+    """Larger packets are dropped silently."""
 
     def __post_init__(self) -> None:
         if not (self.round_trip_s >= 0 and 0 <= self.loss <= 1 and self.bytes_per_s >= 0):

@@ -18,12 +18,11 @@ import struct
 import subprocess
 import sys
 import time
+from dataclasses import astuple
 
 from proconsul.dev import netns
 from proconsul.dev.spec import WanLink, WorldError
 
-QUEUE_S_MAX = 0.5
-"""A link with limited bandwidth drops packets that would wait longer."""
 _DEVICE = "distance"
 _TUNSETIFF = 0x400454CA
 _IFF_TUN = 0x0001
@@ -47,7 +46,7 @@ class WanEmulator:
         )
 
     def shape(self, link: WanLink) -> None:
-        self._command(f"{link.round_trip_s} {link.loss} {link.bytes_per_s}")
+        self._command(" ".join(map(str, astuple(link))))
 
     def delay(self, address: str, delay_s: float) -> None:
         self._command(f"delay {address} {delay_s}")
@@ -88,10 +87,12 @@ class _Path:
         source = packet[12:16]
         if not self._passes_firewall(packet) or random.random() < link.loss:
             return None
+        if len(packet) > link.packet_bytes_max:
+            return None
         sent = now
         if link.bytes_per_s:
             sent = max(now, self._busy_until.get(source, 0.0)) + len(packet) / link.bytes_per_s
-            if sent > now + QUEUE_S_MAX:
+            if sent > now + link.queue_s_max:
                 return None
             self._busy_until[source] = sent
         return sent + link.round_trip_s / 2 + self.delays_s.get(packet[16:20], 0.0)

@@ -19,7 +19,7 @@ from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
 from tests.e2e.calls.deployment import Deployment, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
-from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, THROUGH_TUNNELS, TWINS
+from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, TWINS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import RECOVERY_S, Stop
 
@@ -249,13 +249,8 @@ def _turn_critical(trial: Trial) -> None:
 
 
 def _wan_outage(trial: Trial) -> None:
-    """No call can cross until the repair, so the time counts from then.
-
-    No connection may end, except in a tunnel, which cannot tell this outage from a NAT that has forgotten it.
-    """
+    """No call can cross until the repair, so the time counts from then. No connection may end."""
     with trial.calls():
-        if trial.deployment.layout.has_tunnels:
-            trial.facts.stops.append(Stop(trial.facts.began, THROUGH_TUNNELS))
         trial.deployment.network.cut_wan(on=True)
         time.sleep(12)
         trial.deployment.network.cut_wan(on=False)

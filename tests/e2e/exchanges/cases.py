@@ -7,7 +7,7 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from tests.e2e.exchanges.topology import EDGE, PATHS, SECURE_EDGE, TUNNEL
+from tests.e2e.exchanges.topology import EDGE, PATHS, SECURE_EDGE
 
 PROTOCOLS = {
     "HTTP/1.1": "http",
@@ -159,8 +159,6 @@ def is_possible(case: Exchange) -> bool:
         and (case.size == "20 MB" or case.is_raw or is_partial or is_early),
         # The edge then sees minutes of silence.
         case.filters == "whole bodies" and case.is_at_edge and case.pace == "slow response",
-        # The tunnel's known limit: it drops what exceeds its window when the called side closes.
-        case.path == TUNNEL and case.size == "20 MB" and case.is_raw and case.reader != "fast",
     )
     return not any(conflicts)
 

@@ -31,7 +31,7 @@ from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Json, Mesh, upstream
 from proconsul.dev.waiting import Missing, until
-from proconsul.testing.worlds import DatacenterSpec, Host, NetnsNetwork, World, Worlds
+from proconsul.testing.worlds import DatacenterSpec, Host, NetnsNetwork, Software, World, Worlds
 from tests.e2e.calls.entries import PEER, SHARED, entry
 from tests.e2e.e2e_support import gateways_pass
 from tests.e2e.edge_site import listener
@@ -220,20 +220,23 @@ def _prepare(mesh: Mesh) -> None:
 
 @contextmanager
 def running_topology(
-    worlds: Worlds, services: Sequence[Service], paths: Sequence[str] = PATHS
+    worlds: Worlds,
+    services: Sequence[Service],
+    paths: Sequence[str] = PATHS,
+    software: Software = Software.PROCONSUL,
 ) -> Iterator[Topology]:
     """Starts the sites and proxies that these paths need, in network namespaces."""
     peers.namespaces()
     config = {"config_entries": {"bootstrap": [entry("proxy-defaults", "global")]}}
-    site = partial(DatacenterSpec, agent_config=config)
+    site = partial(DatacenterSpec, software=software, agent_config=config)
     names = ["dc1", "dc2"] + ["dc3"] * ("relay" in paths or TUNNEL in paths)
     network = NetnsNetwork()
     with ExitStack() as stack:
-        federation = replace(cluster_spec(), datacenters=tuple(map(site, names)))
+        federation = replace(cluster_spec(software), datacenters=tuple(map(site, names)))
         topology = Topology(stack.enter_context(worlds(federation, network)), services, paths)
         partner = None
         if "peer" in paths:
-            cluster = replace(cluster_spec(), datacenters=(site("peer"),))
+            cluster = replace(cluster_spec(software), datacenters=(site("peer"),))
             partner = stack.enter_context(worlds(cluster, NetnsNetwork(beside=network)))
         topology.start(partner)
         yield topology

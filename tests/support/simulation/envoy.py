@@ -17,6 +17,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
+from proconsul.mesh.envoy.tunnels import SPLICER, STATISTICS
 from proconsul.mesh.xds.requests import EnvoyTraits
 from proconsul.net import tcp
 from proconsul.net.buffer import StreamError
@@ -26,7 +27,7 @@ from tests.support.simulation import envoy_rules as rules
 from tests.support.simulation.envoy_checks import CheckedCluster
 from tests.support.simulation.envoy_leases import LeasedConnections
 from tests.support.simulation.envoy_tls import secure
-from tests.support.simulation.envoy_tunnels import Tunnels, is_dialling, is_reverse
+from tests.support.simulation.envoy_tunnels import Tunnels, is_legacy
 from tests.support.simulation.kernel import current
 from tests.support.simulation.network import Trail
 
@@ -49,10 +50,11 @@ class Envoy:
         token = re.search(rb'"x-consul-token",\s*"value": "(.*?)"', bootstrap)
         self._token = token[1].decode() if token else ""
         self._has_tunnels = b"envoy.bootstrap.reverse_tunnel" in bootstrap
+        self._splicer = json.loads(bootstrap)["node"].get("metadata", {}).get("splicer", "")
         self.resources = ResourceSet()
         self.secrets: dict[str, Any] = {}
         """Envoy keeps a secret that the agent no longer sends."""
-        self.tunnels = Tunnels(self, self._process)
+        self.tunnels = Tunnels()
         self._listeners: dict[Address, Any] = {}
         self._ports: dict[Address, Any] = {}
         self._picks = Counter[str]()
@@ -81,7 +83,7 @@ class Envoy:
                     self._token,
                     known[0] if known else "",
                     "",
-                    EnvoyTraits(self._has_tunnels),
+                    EnvoyTraits(self._has_tunnels, (), self._splicer),
                 )
             ) as updates:
                 async for resources in updates:
@@ -94,8 +96,7 @@ class Envoy:
         process = self._process
         self.secrets.update(resources.of_type(SECRET))
         listeners = [self._get(LISTENER, name) for name in resources.of_type(LISTENER)]
-        self.tunnels.update(list(filter(is_dialling, listeners)))
-        self._listeners = {rules.address(row): row for row in listeners if not is_dialling(row)}
+        self._listeners = {rules.address(row): row for row in listeners if not is_legacy(row)}
         for address in self._ports.keys() - self._listeners.keys():
             self._ports.pop(address).close()
         for address in self._listeners.keys() - self._ports.keys():
@@ -106,6 +107,8 @@ class Envoy:
         self._leased.update(self._listeners)
         clusters = (self._get(CLUSTER, name) for name in resources.of_type(CLUSTER))
         checked = {cluster.name: cluster for cluster in clusters if cluster.health_checks}
+        if plan := checked.pop(SPLICER, None):
+            self.tunnels.update(plan)
         for name in list(self._checked):
             if self._checked[name].cluster != checked.get(name):
                 self._checked.pop(name).stop()
@@ -141,6 +144,9 @@ class Envoy:
                 stream.abort()
                 return
             trail = stream.transport.trail
+            if listener.stat_prefix == STATISTICS:
+                await self._dial_relay(stream, address)
+                return
             caller = ""
             is_transit = rules.expects_mark(listener)
             if is_transit and await stream.read_exactly(len(MARK)) != MARK:
@@ -158,6 +164,18 @@ class Envoy:
         except (ProconsulError, TimeoutError) as error:
             log.info("%s closes a connection: %s", self._id, error)
             stream.abort()
+
+    async def _dial_relay(self, stream: Any, address: Address) -> None:
+        """Runs a dialling listener. The only field of the PROXY header completes the cluster's name."""
+        chain, filters = self._filters(address, *_NOT_TLS)
+        self._leased.track(address, chain, stream)
+        header = await stream.read_exactly(len(MARK))
+        label = (await stream.read_exactly(int.from_bytes(header[-2:])))[15:].decode()
+        template = filters["set_filter_state"].on_new_connection[0].format_string
+        cluster = re.sub("%.*%", label, template.text_format_source.inline_string)
+        upstream = await self._connect(cluster, filters["tcp_proxy"], stream.transport.trail)
+        stream.attach(_Relay(upstream))
+        upstream.attach(_Relay(stream))
 
     def _extend(self, trail: Trail, address: Address, name: str, is_transit: bool) -> Trail:
         """Records that a stream has arrived at a listener of this gateway."""
@@ -195,8 +213,6 @@ class Envoy:
                     stream.attach(_Relay(upstream))
                     upstream.attach(_Relay(stream))
                     return
-                case "reverse_tunnel":
-                    await self.tunnels.accept(stream, settings, trail)
                 case "connection_limit":
                     pass
                 case unknown:
@@ -221,6 +237,8 @@ class Envoy:
     def _respond(
         self, source: str, address: Address, marks: int, name: str, trail: Trail
     ) -> bytes | None:
+        if address not in self._listeners:
+            return self.tunnels.respond(address)
         is_transit = rules.expects_mark(self._listeners[address])
         if (marks := marks - is_transit) < 0:
             return b""
@@ -231,13 +249,6 @@ class Envoy:
         if "tcp_proxy" not in filters:
             return rules.response(filters)
         cluster = self._member(name if "sni_cluster" in filters else filters["tcp_proxy"].cluster)
-        if is_reverse(resource := self._get(CLUSTER, cluster)):
-            tunnel = self.tunnels.of(resource)
-            return (
-                tunnel.spoke._ask(tunnel.exit, marks, name, trail)
-                if tunnel.path.is_open()
-                else None
-            )
         self._picks[cluster] += 1
         address, added = self._pick(cluster, self._picks[cluster])
         return self._ask(address, marks + added, name, trail)
@@ -270,15 +281,15 @@ class Envoy:
         return endpoints[turn % len(endpoints)]
 
     async def _connect(self, target: str, proxy: Any, trail: Trail) -> Any:
-        if is_reverse(cluster := self._get(CLUSTER, target)):
-            return self.tunnels.of(cluster).open_stream(self._process, trail)
         problem = ""
         name = self._member(target)
         self._picks[name] = first = self._picks[name] + 1
         for attempt in range(proxy.max_connect_attempts.value or 1):
             name = self._member(target)
             cluster = self._get(CLUSTER, name)
-            deadline = self._process.time() + cluster.connect_timeout.ToMilliseconds() / 1000
+            deadline = (
+                self._process.time() + (cluster.connect_timeout.ToMilliseconds() or 5000) / 1000
+            )
             address, marks = self._pick(name, first + attempt, attempt)
             try:
                 stream = await tcp.connect(address, deadline)

@@ -27,10 +27,14 @@ def settings(extension: Any) -> Any:
     return decode(extension.typed_config.type_url, extension.typed_config.value)
 
 
-def address(owner: Any) -> Address:
+def socket_port(path: str) -> Address:
     """A Unix socket is a port on the loopback interface, above those of TCP."""
+    return "127.0.0.1", 65536 + zlib.crc32(path.encode())
+
+
+def address(owner: Any) -> Address:
     if path := owner.address.pipe.path:
-        return "127.0.0.1", 65536 + zlib.crc32(path.encode())
+        return socket_port(path)
     return owner.address.socket_address.address, owner.address.socket_address.port_value
 
 

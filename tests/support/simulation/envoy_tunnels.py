@@ -1,228 +1,167 @@
-"""Envoy's reverse tunnels, as the resources of both gateways describe them (ADR 64).
+"""The real splicer on simulated connections, in the process of its Envoy (ADR 79).
 
-A tunnel is a real connection, with both mutual TLS handshakes and the check of its names. HTTP/2 is left out.
-Instead, each stream is a connection that takes the tunnel's path, and ends with the tunnel.
+Only the sockets and the copying are replaced. All simulated gateways have a splicer, so the legacy tunnel
+is left out.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import re
-from contextlib import suppress
-from dataclasses import dataclass, field
-from socket import IPPROTO_TCP, TCP_USER_TIMEOUT
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import Any
 
-from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
-
-from proconsul.mesh.envoy.resources import CLUSTER
+from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.mesh.splicer.budgets import CallBudgets
+from proconsul.mesh.splicer.main import Splicer
+from proconsul.mesh.splicer.relay import StandIn
+from proconsul.mesh.splicer.sockets import SocketAddress
+from proconsul.mesh.splicer_plan import SplicerPlan
 from proconsul.net import tcp
-from proconsul.net.buffer import StreamError
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_rules as rules
-from tests.support.simulation.kernel import Process
-from tests.support.simulation.network import Connection, NetworkPath, Trail
+from tests.support.simulation.kernel import current
+from tests.support.simulation.network import Host, Trail
 
-if TYPE_CHECKING:
-    from tests.support.simulation.envoy import Envoy
-
-log = logging.getLogger("proconsul.simulation.envoy")
-
-CHECK_S = 1.0
-REDIAL_S = 2.0
-_LOCAL = "127.0.0.1", 0
-_ADDRESS = re.compile(r"rc://(?P<node>[^:]+):(?P<datacenter>[^:]+):[^@]+@(?P<cluster>[^:]+):\d+")
+CHECK_S = 2.0
+"""A health check fails if the site has owed a response for this long."""
+_TRAILS: dict[bytes, Trail] = {}
+"""Those of the calls that are on their way from one splicer to the other."""
 
 
-def is_dialling(listener: Any) -> bool:
-    return bool(_ADDRESS.fullmatch(listener.address.socket_address.address))
+def is_legacy(listener: Any) -> bool:
+    return listener.name.startswith(("tunnel~", "tunnel-relay~"))
 
 
-def is_reverse(cluster: Any) -> bool:
-    return cluster.cluster_type.name.endswith(".reverse_connection")
+@contextmanager
+def _as_os_error() -> Iterator[None]:
+    try:
+        yield
+    except ProconsulError as error:
+        raise ConnectionError(str(error)) from error
 
 
-@dataclass(eq=False)
-class Tunnel:
-    """The state that both ends share. Each of them closes by itself."""
+class SimulatedSocket:
+    """Replaces `BareSocket`."""
 
-    spoke: Envoy
-    listener: Any
-    path: NetworkPath
-    node: str
-    datacenter: str
-    streams: list[Connection] = field(default_factory=list)
-    ends: list[Process] = field(default_factory=list)
-    is_closed: bool = False
-    """True once one end has closed it. The other one learns of that only while the path is open."""
+    def __init__(self, stream: Any) -> None:
+        self.stream = stream
+        self.unanswered_since: float | None = None
 
-    @property
-    def exit(self) -> Address:
-        """The address to which the spoke passes CONNECT requests."""
-        manager = rules.settings(self.listener.filter_chains[0].filters[0])
-        (route,) = manager.route_config.virtual_hosts[0].routes
-        return self.spoke._pick(route.route.cluster, 0)[0]
+    async def read(self, limit: int, flags: int = 0) -> bytes:
+        with _as_os_error():
+            if await self.stream.peek() is None:
+                raise ConnectionError("the connection was closed")
+            self.unanswered_since = None
+            if flags:
+                return await self.stream.peek_bytes(min(limit, self.stream._buffer.size))
+            return await self.stream.read(limit)
 
-    def open_stream(self, relay: Process, trail: Trail) -> tcp.TcpStream:
-        """Returns the relay's end of a new stream. Raises `StreamError`."""
-        if self.is_closed or (port := self.path.source.port_at("tcp", self.exit)) is None:
-            raise StreamError(f"the tunnel {self.node} is closed")
-        near = port.accept(relay, self.path, _LOCAL, self.exit)
-        near.peer.trail = trail
-        near.open(tcp.TcpStream)
-        self.streams = [row for row in self.streams if not row.is_closing()] + [near, near.peer]
-        return near.protocol
+    async def read_exactly(self, count: int) -> bytes:
+        with _as_os_error():
+            return await self.stream.read_exactly(count)
 
-    async def keep(self, process: Process, carrier: Any, silence_s: float) -> None:
-        """Returns when this end finds the tunnel closed, or has heard nothing for `silence_s`."""
-        self.ends.append(process)
-        heard_at = process.time()
+    def send(self, message: bytes) -> None:
+        self.unanswered_since = self.unanswered_since or current().time()
+        with _as_os_error():
+            self.stream.write_nowait(message)
+
+    def close(self) -> None:
+        if self.stream.transport.process.is_alive:
+            self.stream.transport.close()
+
+
+def _port_of(address: SocketAddress) -> Address:
+    return rules.socket_port(address) if isinstance(address, str) else address
+
+
+def listen(
+    scope: TaskScope, address: SocketAddress, serve: Callable[[Any], Awaitable[None]]
+) -> Any:
+    """Replaces `Acceptor`."""
+
+    async def run(stream: tcp.TcpStream) -> None:
+        with closing(SimulatedSocket(stream)) as connection, suppress(OSError):
+            await serve(connection)
+
+    def accept() -> tcp.TcpStream:
+        return tcp.TcpStream(lambda stream: scope.spawn("serve", run(stream)))
+
+    return current().host.listen(current(), "tcp", _port_of(address), accept)
+
+
+async def connect(address: SocketAddress) -> SimulatedSocket:
+    with _as_os_error():
+        return SimulatedSocket(await tcp.connect(_port_of(address), current().time() + 1))
+
+
+class _Copier:
+    async def carry(
+        self, call: SimulatedSocket, carrier: SimulatedSocket, wait_for_start: Any = None
+    ) -> None:
+        if wait_for_start:
+            key = id(call).to_bytes(8)
+            _TRAILS[key] = call.stream.transport.trail
+            carrier.send(key)
+        else:
+            call.stream.transport.peer.trail = _TRAILS.pop(
+                await carrier.read_exactly(8), carrier.stream.transport.trail
+            )
+        has_ended = asyncio.Event()
+        call.stream.attach(_Forwarder(carrier, has_ended))
+        if wait_for_start:
+            await wait_for_start()
+        carrier.stream.attach(_Forwarder(call, has_ended))
+        await has_ended.wait()
+
+
+class _Forwarder:
+    def __init__(self, target: SimulatedSocket, has_ended: asyncio.Event) -> None:
+        self._target = target
+        self._has_ended = has_ended
+
+    def data_received(self, data: bytes) -> None:
         try:
-            while process.time() - heard_at < silence_s:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_S):
-                        await carrier.read()
-                    return
-                if self.path.is_open():
-                    heard_at = process.time()
-                    if self.is_closed or not all(end.is_alive for end in self.ends):
-                        return
-        finally:
-            self.is_closed = True
-            for stream in self.streams:
-                if stream.process is process and process.is_alive:
-                    stream.abort()
+            self._target.stream.write_nowait(data)
+        except ProconsulError:
+            self._has_ended.set()
+
+    def eof_received(self) -> None:
+        self._has_ended.set()
+
+    def connection_lost(self, _error: Exception) -> None:
+        self._has_ended.set()
 
 
 class Tunnels:
-    """The tunnels that one Envoy has dialled or accepted."""
+    """The splicer of one Envoy."""
 
-    def __init__(self, envoy: Envoy, process: Process) -> None:
-        self._envoy = envoy
-        self._process = process
-        self._wanted: dict[tuple[str, Address], Any] = {}
-        """The dialling listeners, by their name and a relay's gateway."""
-        self._dialling: dict[tuple[str, Address], tuple[Any, asyncio.Task[None]]] = {}
-        self._greeting: dict[bytes, Tunnel] = {}
-        self.accepted: list[Tunnel] = []
+    def __init__(self) -> None:
+        self._splicer = Splicer(TaskScope("splicer"), _Copier(), CallBudgets())
 
-    # -- at a spoke
+    def update(self, cluster: Any) -> None:
+        """Applies the plan in a cluster's health check."""
+        line = bytes.fromhex(cluster.health_checks[0].tcp_health_check.send.text)
+        assert self._splicer.apply(SplicerPlan.decode(line))
 
-    def update(self, listeners: list[Any]) -> None:
-        """A changed listener closes its tunnels. A gateway that is no longer listed keeps an open one."""
-        self._wanted = {
-            (listener.name, address): listener
-            for listener in listeners
-            for address in rules.usable(self._envoy._assignment(self._cluster_of(listener)))
+    def _controls(self) -> dict[str, Any]:
+        """Returns the control connections by the hosts of their stand-ins."""
+        ends = self._splicer.ends.items()
+        return {
+            row.host: end.stock._control
+            for row, end in ends
+            if isinstance(end, StandIn) and end.stock
         }
-        for key, (listener, task) in list(self._dialling.items()):
-            if task.done() or listener not in listeners:
-                task.cancel()
-                del self._dialling[key]
-        for key, listener in self._wanted.items():
-            if key not in self._dialling:
-                self._dialling[key] = listener, self._process.create_task(self._maintain(*key))
 
-    def _cluster_of(self, listener: Any) -> Any:
-        return self._envoy._get(CLUSTER, _ADDRESS.fullmatch(rules.address(listener)[0])["cluster"])
+    def sources(self) -> set[Host]:
+        """Returns the machines that have a session with this relay."""
+        return {control.stream.transport.trail.origin for control in self._controls().values()}
 
-    async def _maintain(self, name: str, address: Address) -> None:
-        while listener := self._wanted.get((name, address)):
-            try:
-                await self._dial(listener, address)
-            except (ProconsulError, TimeoutError) as error:
-                log.info("%s at %s: %s", name, address[0], error)
-            await asyncio.sleep(REDIAL_S)
-
-    async def _dial(self, listener: Any, address: Address) -> None:
-        cluster = self._cluster_of(listener)
-        names = _ADDRESS.fullmatch(rules.address(listener)[0]).group("node", "datacenter")
-        deadline = self._process.time() + cluster.connect_timeout.ToSeconds()
-        plain = await tcp.connect(address, deadline)
-        greeting = str(plain.local_address).encode()
-        tunnel = Tunnel(self._envoy, listener, plain.transport.path, *names)
-        self._greeting[greeting] = tunnel
-        try:
-            async with asyncio.timeout_at(deadline):
-                carrier, _ = await self._envoy._secure(
-                    plain, cluster.transport_socket, accepts=False
-                )
-                await carrier.write(greeting)
-                await carrier.read_exactly(1)
-            options = cluster.upstream_bind_config.socket_options
-            values = {(option.level, option.name): option.int_value for option in options}
-            await tunnel.keep(self._process, carrier, values[IPPROTO_TCP, TCP_USER_TIMEOUT] / 1000)
-        finally:
-            del self._greeting[greeting]
-            if self._process.is_alive:
-                plain.abort()
-
-    async def _secure_again(self, tunnel: Tunnel, stream: tcp.TcpStream) -> None:
-        with suppress(ProconsulError, TimeoutError):
-            socket = tunnel.listener.filter_chains[0].transport_socket
-            secured, _ = await self._envoy._secure(stream, socket, accepts=True)
-            await secured.write(b"+")
-        stream.abort()
-
-    # -- at a relay
-
-    async def accept(self, carrier: Any, settings: Any, trail: Trail) -> None:
-        """Runs the filter `reverse_tunnel` until the tunnel ends. Raises `ProconsulError`, `TimeoutError`."""
-        greeting = await carrier.read()
-        spoke = getattr(trail.origin.running.get("gateway"), "program", None)
-        tunnel = spoke and spoke.tunnels._greeting.get(greeting)
-        expected = settings.validation.node_id_format, settings.validation.cluster_id_format
-        if not tunnel or (tunnel.node, tunnel.datacenter) != expected:
-            raise StreamError(f"a tunnel is not that of {expected}")
-        cluster = self._cluster_for(tunnel)
-        await self._verify_again(tunnel, cluster)
-        await carrier.write(b"+")
-        options = HttpProtocolOptions()
-        cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].Unpack(options)
-        pings = options.explicit_http_config.http2_protocol_options.connection_keepalive
-        silence_s = pings.interval.ToSeconds() + pings.timeout.ToSeconds()
-        log.info("accepted the tunnel %s", tunnel.node)
-        self.accepted.append(tunnel)
-        try:
-            await tunnel.keep(self._process, carrier, silence_s)
-        finally:
-            self.accepted.remove(tunnel)
-
-    def _cluster_for(self, tunnel: Tunnel) -> Any:
-        for name in self._envoy.resources.of_type(CLUSTER):
-            cluster = self._envoy._get(CLUSTER, name)
-            if is_reverse(cluster) and _leads_to(cluster, tunnel):
-                return cluster
-        raise StreamError(f"no cluster uses the tunnel {tunnel.node}")
-
-    async def _verify_again(self, tunnel: Tunnel, cluster: Any) -> None:
-        """Makes the second handshake. Envoy would wait for the first stream."""
-        spoke = tunnel.spoke.tunnels
-
-        def serve(stream: tcp.TcpStream) -> None:
-            spoke._process.create_task(spoke._secure_again(tunnel, stream))
-
-        port = tunnel.path.source.listen(
-            spoke._process, "tcp", _LOCAL, lambda: tcp.TcpStream(serve)
-        )
-        near = port.accept(self._process, tunnel.path, _LOCAL, _LOCAL)
-        port.close()
-        near.open(tcp.TcpStream)
-        secured, _ = await self._envoy._secure(
-            near.protocol, cluster.transport_socket, accepts=False
-        )
-        await secured.read_exactly(1)
-        near.abort()
-
-    def of(self, cluster: Any) -> Tunnel:
-        """Returns the oldest tunnel of a cluster, even if it is silent. Raises `StreamError`."""
-        for tunnel in self.accepted:
-            if _leads_to(cluster, tunnel):
-                return tunnel
-        raise StreamError(f"{cluster.name}: no tunnel")
-
-
-def _leads_to(cluster: Any, tunnel: Tunnel) -> bool:
-    return rules.settings(cluster.cluster_type).host_id_format in (tunnel.node, tunnel.datacenter)
+    def respond(self, address: Address) -> bytes | None:
+        """Returns the response of a stand-in to a health check, or None if it gives none in time."""
+        if (control := self._controls().get(address[0])) is None:
+            return b""
+        since = control.unanswered_since
+        return None if since and current().time() - since > CHECK_S else Banner.READY.encode()

@@ -172,7 +172,7 @@ class Machine(Host):
     def tunnelled(self) -> set[Host]:
         """Returns the machines that have a reverse tunnel to this gateway."""
         envoy = getattr(self.running.get("gateway"), "program", None)
-        return {tunnel.path.source for tunnel in envoy.tunnels.accepted} if envoy else set()
+        return envoy.tunnels.sources() if envoy else set()
 
     @property
     def agent(self) -> Any:

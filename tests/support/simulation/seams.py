@@ -43,6 +43,7 @@ from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.rpc.forward import Forwarder
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.server.scheduled_snapshots import worker
+from tests.support.simulation import envoy_tunnels
 from tests.support.simulation.commands import BlockingSocket, block_on
 from tests.support.simulation.envoy import Envoy
 from tests.support.simulation.kernel import Process, current
@@ -355,7 +356,9 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, asyncio, "run", lambda _, work: block_on(work))
     command = "proconsul.mesh.envoy_process.launcher"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
-    patch.setattr(f"{command}.start_splicer", lambda: "")
+    patch.setattr(f"{command}.start_splicer", lambda: "/run/splicer")
+    patch.setattr("proconsul.mesh.splicer.sockets.Acceptor", envoy_tunnels.listen)
+    patch.setattr("proconsul.mesh.splicer.sockets.connect", envoy_tunnels.connect)
     patch.setattr(f"{command}.reported_version", lambda _: "1.40.0")
     # All simulated processes share one environment.
     patch.setattr(f"{command}.hide_token", lambda bootstrap: bootstrap)

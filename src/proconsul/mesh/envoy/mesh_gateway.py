@@ -194,6 +194,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
             relayed,
             datacenter=snapshot.datacenter,
             binds=snapshot.binds,
+            splicer_directory=snapshot.splicer_directory,
             is_dns_logical=snapshot.is_dns_logical,
             limits=snapshot.limits,
         )

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.base_pb2 import TransportSocket
+from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.config.listener.v3.listener_components_pb2 import Filter, FilterChain, ListenerFilter
 from envoy.extensions.filters.http.router.v3.router_pb2 import Router
 from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol
@@ -26,7 +27,7 @@ from envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2 import RawB
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, PADDING_BYTES
 from proconsul.mesh.envoy import clusters, listeners, tunnels
 from proconsul.mesh.envoy.assembly import Part
-from proconsul.mesh.envoy.endpoints import RELAY_MATCH
+from proconsul.mesh.envoy.endpoints import RELAY_MATCH, ClusterEndpoint, Priority
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import XdsResource, encode, pack
 
@@ -34,6 +35,7 @@ TRANSIT = "transit"
 """The listener for streams with one PROXY header, which go straight to their destination."""
 ONWARD = "onward"
 """The listener for streams with two PROXY headers, which may pass a second relay."""
+TRANSIT_PORT = 8306
 LINK_NAME = f"link.{BANNER_NODE}"
 """Both listeners respond to this server name with a banner, and no other listener does."""
 CHECKS = "mesh_gateway_checks"
@@ -42,9 +44,13 @@ UNLOGGED = frozenset(
 )
 """The statistics prefixes of filters without access logs. The last listener logs each relayed stream."""
 TUNNELLED_CALLS_MAX = 448
-"""Four chains lead from other gateways into a tunnel. Together they leave an eighth of its streams free."""
+"""Four chains lead from other gateways into a tunnel. Together they take under half of a site's budget,
+and leave an eighth of a legacy tunnel's streams free."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
+_SO_SNDBUF = 7
+_SO_RCVBUF = 8
+_LOOPBACK_BUFFER_BYTES = 128 * 1024
 
 
 def reliable_banner(text: str, *, is_padded: bool = False) -> Filter:
@@ -106,20 +112,54 @@ def transit_chain(name: str = TRANSIT) -> bytes:
     )
 
 
-def transit_listener(name: str, binds: Sequence[Bind], chains: Iterable[bytes]) -> Part:
-    """Yields the listener behind `transit_chain`, which removes one PROXY header, and its cluster.
+def transit_bind(name: str, binds: Sequence[Bind], splicer_directory: str) -> Bind:
+    """Returns the address of `TRANSIT` or `ONWARD`. Only TCP passes on the reset of a broken transfer.
 
-    The socket is abstract, so it needs no writable directory. Its name is as unique as the gateway's address.
+    A gateway without a splicer keeps the abstract socket of release 0.2.0, since a change would cut calls.
     """
-    path = f"@proconsul-{name}-{min(binds).host}:{min(binds).port}"
-    listener = listeners.inspecting_listener(Bind(name, "", 0, path), chains)
-    listener.ClearField("socket_options")  # they are for TCP
+    if not splicer_directory:
+        return Bind(name, "", 0, f"@proconsul-{name}-{min(binds).host}:{min(binds).port}")
+    hosts = tunnels.loopback_hosts(splicer_directory, {"": (TRANSIT, ONWARD)})
+    return Bind(name, hosts[name], TRANSIT_PORT)
+
+
+def transit_listener(bind: Bind, chains: Iterable[bytes]) -> Part:
+    """Yields the listener behind `transit_chain`, which removes one PROXY header, and its cluster."""
+    name = bind.name
+    listener = listeners.inspecting_listener(bind, chains)
+    listener.ClearField("socket_options")  # A local peer cannot vanish silently.
     listener.stat_prefix = f"mesh_gateway.{name}"
     header = ListenerFilter(
         name="envoy.filters.listener.proxy_protocol", typed_config=pack(ProxyProtocol())
     )
     listener.listener_filters.insert(0, header)
-    cluster = clusters.socket_cluster(name, path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp")
+    if bind.socket_path:
+        cluster = clusters.socket_cluster(
+            name, bind.socket_path, clusters.SERVER_CONNECT_TIMEOUT_S, "tcp"
+        )
+    else:
+        listener.socket_options.extend(_small_buffers())
+        cluster = _loopback_cluster(bind)
     # Each destination has its own circuit breaker. A common one would let a busy route fail all checks.
     yield clusters.with_capacity(cluster, 2**32 - 1)
     yield XdsResource.of(listener.name, listener)
+
+
+def _loopback_cluster(bind: Bind) -> XdsResource:
+    cluster = Cluster(
+        name=bind.name,
+        per_connection_buffer_limit_bytes={"value": clusters.BUFFER_BYTES_MAX},
+        circuit_breakers=clusters.circuit_breakers(),
+        upstream_bind_config={"socket_options": _small_buffers()},
+    )
+    return clusters.with_inline_endpoints(
+        cluster, (Priority((ClusterEndpoint(bind.host, bind.port),)),)
+    )
+
+
+def _small_buffers() -> list[SocketOption]:
+    """Without a limit, a stalled call would hold megabytes in each loopback connection."""
+    return [
+        SocketOption(level=clusters.SOL_SOCKET, name=name, int_value=_LOOPBACK_BUFFER_BYTES)
+        for name in (_SO_SNDBUF, _SO_RCVBUF)
+    ]

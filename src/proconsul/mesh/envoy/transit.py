@@ -35,6 +35,7 @@ def add_transit(
     *,
     datacenter: str,
     binds: Sequence[Bind],
+    splicer_directory: str,
     is_dns_logical: bool,
     limits: Mapping[str, int] | None,
 ) -> None:
@@ -49,9 +50,8 @@ def add_transit(
         onward += assembly.share(name, None, _onward_chains, route, own_limit) or ()
     responses = [*_response_chains(datacenter, routes)]
     for name, chains in ((relays.ONWARD, onward), (relays.TRANSIT, direct)):
-        assembly.add(
-            f"the {name} listener", relays.transit_listener, name, binds, chains + responses
-        )
+        bind = relays.transit_bind(name, binds, splicer_directory)
+        assembly.add(f"the {name} listener", relays.transit_listener, bind, chains + responses)
 
 
 def _direct_name(route: GatewayRoute) -> str:

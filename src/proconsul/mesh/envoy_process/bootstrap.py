@@ -140,7 +140,9 @@ class Bootstrap:
             limit_heap(manager, self.heap_bytes_max, can_shed=can_shed)
             document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
         if self.has_tunnels:
-            document["bootstrap_extensions"] = tunnel_extensions()
+            document["bootstrap_extensions"] = tunnel_extensions(
+                has_splicer=bool(self.splicer_directory)
+            )
             document["node"]["metadata"][TUNNELS_KEY] = "1"
         if self.splicer_directory:
             document["node"]["metadata"][SPLICER_KEY] = self.splicer_directory

@@ -120,7 +120,7 @@ class EnvoyLauncher:
         drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
         if bootstrap.has_tunnels:
-            arguments = with_quiet_tunnels(arguments)
+            arguments = with_quiet_tunnels(arguments, has_splicer=bool(bootstrap.splicer_directory))
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
 
     def _with_splicer(self, bootstrap: Bootstrap) -> Bootstrap:

@@ -1,4 +1,4 @@
-"""The part of a mesh gateway's bootstrap that reverse tunnels need (ADR 64).
+"""The part of a mesh gateway's bootstrap that legacy tunnels need (ADR 64).
 
 Every mesh gateway has it, so that a running one can get its first tunnel. The extensions open no socket and
 read no input until a listener or a cluster refers to them.
@@ -18,14 +18,17 @@ _NAME = "envoy.bootstrap.reverse_tunnel"
 _TYPE = "type.googleapis.com/envoy.extensions.bootstrap.reverse_tunnel"
 
 
-def with_quiet_tunnels(arguments: Sequence[str]) -> Sequence[str]:
-    """Keeps each worker from logging a working tunnel every second, unless the arguments choose a level."""
+def with_quiet_tunnels(arguments: Sequence[str], *, has_splicer: bool) -> Sequence[str]:
+    """Keeps each worker from logging a working tunnel every second, unless the arguments choose a level.
+
+    Envoy would also report it as an error that a splicer holds the tunnel back.
+    """
     if any(argument.startswith(_LOG_OPTIONS) for argument in arguments):
         return arguments
-    return [*arguments, "--component-log-level", "io:warn"]
+    return [*arguments, "--component-log-level", "io:critical" if has_splicer else "io:warn"]
 
 
-def tunnel_extensions() -> list[dict[str, Any]]:
+def tunnel_extensions(*, has_splicer: bool) -> list[dict[str, Any]]:
     """Returns the `bootstrap_extensions` for both ends of a tunnel, in Envoy's JSON form."""
     relay = {
         "@type": f"{_TYPE}.upstream_socket_interface.v3.UpstreamReverseConnectionSocketInterface",
@@ -33,12 +36,14 @@ def tunnel_extensions() -> list[dict[str, Any]]:
         "ping_failure_threshold": 2,
         "max_connections_per_node": TUNNELS_MAX,
     }
-    spoke = {
+    spoke: dict[str, Any] = {
         "@type": f"{_TYPE}.downstream_socket_interface.v3.DownstreamReverseConnectionSocketInterface",
         "stat_prefix": "tunnel_spoke",
         "maintain_interval": "1s",
         "max_reconnect_backoff": "2s",
     }
+    if has_splicer:  # It holds the handshake back for as long as the legacy tunnel is not needed.
+        spoke["http_handshake"] = {"handshake_timeout": "300s"}  # Envoy accepts no longer one.
     return [
         {"name": f"{_NAME}.upstream_socket_interface", "typed_config": relay},
         {"name": f"{_NAME}.downstream_socket_interface", "typed_config": spoke},

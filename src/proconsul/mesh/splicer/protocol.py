@@ -22,7 +22,7 @@ LENGTH_BYTES = 4
 
 PING_INTERVAL_S = 5.0
 SITE_SILENCE_S_MAX = 11.0
-"""The site then starts another session. That ends no call."""
+"""The site then starts another session. That ends no call of a service."""
 RELAY_SILENCE_S_MAX = 20.0
 """It is longer, so that a site can replace its session without a gap."""
 ORDERS_MAX = 128

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import math
 import socket
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from proconsul.domain.federation.gateway_banner import (
@@ -49,6 +49,7 @@ class StandIn:
         self._copier = copier
         self._budgets = budgets
         self._warned_at = -math.inf
+        self._server_carriers: set[Spare] = set()
         self.stock: SpareStock | None = None
         with ExitStack() as stack:
             for address, serve in (
@@ -60,13 +61,16 @@ class StandIn:
             self._acceptors = stack.pop_all()
 
     def close(self) -> None:
-        """Open calls go on. Envoy ends those of a site that is no longer trusted."""
+        """The calls of services go on. Envoy ends those of a site that is no longer trusted."""
         self._acceptors.close()
         self._set_stock(None)
 
     def _set_stock(self, stock: SpareStock | None) -> None:
+        """As on a direct link, the connections of servers end with a silent route, since they reconnect."""
         if self.stock:
             self.stock.close()
+        while self._server_carriers:
+            self._server_carriers.pop().close()
         self.stock = stock
 
     async def _serve_site(self, connection: BareSocket) -> None:
@@ -112,10 +116,16 @@ class StandIn:
         async with asyncio.timeout(SETUP_TIMEOUT_S):
             while spare is None and self.stock:
                 spare = await self.stock.take(kind)
-        if spare:
-            with closing(spare):
-                spare.connection.send(protocol.START)
-                await self._copier.carry(call, spare.connection, partial(self._confirm, spare))
+        if spare is None:
+            return
+        if kind is CallKind.SERVERS:
+            self._server_carriers.add(spare)
+        try:
+            spare.connection.send(protocol.START)
+            await self._copier.carry(call, spare.connection, partial(self._confirm, spare))
+        finally:
+            self._server_carriers.discard(spare)
+            spare.close()
 
     async def _confirm(self, spare: Spare) -> None:
         with suppress(TimeoutError):

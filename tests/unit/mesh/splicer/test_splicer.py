@@ -101,13 +101,16 @@ async def test_a_site_gets_only_its_own_calls_even_with_the_session_id_of_anothe
     await hub.answer("shop", b"for the shop")
 
 
-async def test_a_new_session_ends_the_old_spares_but_no_call(hub: Hub) -> None:
+async def test_a_new_session_ends_the_old_spares_but_no_call_of_a_service(hub: Hub) -> None:
     control = await hub.session("shop")
     call = await hub.call("shop")
     carrier = await hub.answer("shop")
+    of_server = await hub.call("shop", port=SERVERS_PORT)
+    await hub.answer("shop")
     idle = await hub.spare("shop")
     await hub.session("shop", b"a new id")
     await expect_closed(idle)
+    await expect_closed(of_server)
     await expect_closed(await hub.spare("shop"))
     control.close()
     hub.splicer.apply(SplicerPlan())
@@ -266,6 +269,8 @@ async def test_a_splicer_has_no_privileges_and_ends_together_with_its_gateway(vi
     pid = unprivileged_owner(directory)
     os.kill(pid if victim == "splicer" else gateway.pid, signal.SIGKILL)
     assert await gateway.wait() == -signal.SIGKILL
+    gateway.stdin.close()
+    await gateway.stdout.read()
     if victim == "splicer":
         shutil.rmtree(directory)
     await eventually(lambda: not directory.exists(), "the splicer has ended")
