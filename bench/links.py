@@ -72,7 +72,7 @@ class Trial:
                 self._small_packets,
             ):
                 cells |= await measure()
-            return cells | await self._idle(idle_s)
+            return cells | await self._idle(idle_s) | await self._killed_gateway()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(*_FAILED, asyncio.CancelledError):
@@ -204,6 +204,22 @@ class Trial:
         await asyncio.sleep(idle_s)
         bytes_per_s = (self._network.wan_bytes(self._site) - before) / idle_s
         return {"The idle site, a full member, GB a month": f"{bytes_per_s * 30 * 86400 / 1e9:.1f}"}
+
+    async def _killed_gateway(self) -> dict[str, str]:
+        if self._path != TUNNEL:
+            return {}
+        await self._shape(LINK)
+        gateway = self._world.envoy(self._site)
+        asyncio.get_running_loop().call_later(2, gateway.kill)
+        outcome = "an error"
+        async with self._connect() as stream:
+            try:
+                with suppress(ConnectionError):
+                    await self._request(stream, ENDLESS_BYTES)
+            except EOFError:
+                outcome = "an end of file"
+        gateway.start()
+        return {"A download whose site's gateway is killed ends with": outcome}
 
     async def _relay_cpu(self) -> dict[str, str]:
         """It bypasses the emulator, which is too slow for this."""

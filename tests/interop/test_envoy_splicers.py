@@ -22,7 +22,7 @@ from proconsul.mesh.envoy import tunnels
 from proconsul.mesh.splicer import protocol
 from proconsul.mesh.splicer_plan import SERVICES_PORT
 from tests.interop.envoy_support import Client, connect, eventually
-from tests.interop.test_envoy_tunnels import download_slowly, plain_service, send
+from tests.interop.test_envoy_tunnels import HELLO, download_slowly, plain_service, send
 from tests.interop.tunnel_support import Gateway, Sites, running_sites, wait_until_cut, works
 from tests.support.simulation.envoy import MARK
 
@@ -158,8 +158,9 @@ async def test_a_slow_caller_gets_all_of_a_large_response(sites: Sites) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("caller", ["hub", "ship"])
-async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, caller: str) -> None:
+@pytest.mark.parametrize("marks", [0, 1, 2])
+async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: int) -> None:
+    """A call with marks comes from another spoke."""
     was_reset = asyncio.Event()
 
     async def respond(client: Client) -> None:
@@ -169,11 +170,10 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, caller: 
         except ConnectionResetError:
             was_reset.set()
 
-    await sites.start("ship")
     async with plain_service(sites, respond) as hub:
-        await has_spares(hub, sessions=2)
+        await has_spares(hub)
         await hub.envoy.shows("/clusters", "failed_active_hc", is_present=False)
-        client = await send(sites.gateways[caller].address)
+        client = await send(hub.address, marks * MARK + HELLO)
         assert await client.reader.read(1) == b"x"
         hub.tap.close_spares()
         with pytest.raises(ConnectionResetError):

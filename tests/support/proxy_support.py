@@ -145,13 +145,13 @@ class Agent:
         return self.authorizer()
 
     def serve(
-        self, proxy: c.NodeService, token: str = "", *, has_tunnels: bool = False
+        self, proxy: c.NodeService, token: str = "", *, **envoy: Any
     ) -> list[ResourceSet]:
         """Registers a proxy. Returns a list that gets each of its configurations."""
         seen: list[ResourceSet] = []
 
         async def watch() -> None:
-            async for resources in self.source.watch(proxy.id, "Envoy's", has_tunnels=has_tunnels):
+            async for resources in self.source.watch(proxy.id, "Envoy's", **envoy):
                 seen.append(resources)  # noqa: PERF401 - one by one
 
         self.state.add_service(proxy, token)

@@ -11,7 +11,7 @@ UNMEASURED_ROUND_TRIP_MS = 750
 DETOUR_ROUND_TRIP_MS_MIN = 250
 """With this value, a handshake can cross two links of 800 ms before they have been measured."""
 TUNNEL_ROUND_TRIP_MS_MIN = 750
-"""A handshake in a tunnel also waits for other calls' lost packets, so it gets at least Consul's 5 s."""
+"""A handshake in a tunnel may first wait for a spare connection, so it gets at least Consul's 5 s."""
 
 
 def hop_timeout_s(round_trip_ms: int) -> float:

@@ -10,6 +10,9 @@ import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
 from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
+from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import DownstreamTlsContext
 from msgspec import structs
 
 from proconsul.domain.catalog import types as c
@@ -18,14 +21,15 @@ from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.ca.anchors import AnchorSet, Cutoffs, MeshAnchors, TrustAnchor
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
-from proconsul.mesh.envoy.leases import are_renewed
+from proconsul.mesh.envoy.leases import are_renewed, pop_leases
 from proconsul.mesh.envoy.legacy_tunnels.relay import STAND_IN_PORT, stand_in_hosts
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
-from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, ResourceSet
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.envoy.tunnels import TunnelledGateway
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
+from proconsul.mesh.splicer_plan import SplicerPlan
 from proconsul.rpc import methods
 from tests.support.proxy_support import chain_of, running_agent, sidecar_row
 from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_DB, sidecar
@@ -96,6 +100,40 @@ async def test_a_gateway_that_cannot_have_tunnels_routes_and_says_why(
     assert "reverse" not in text
     assert (PRIVATE in text) is (fields is AT_SPOKE)
     assert Banner.TUNNELS_UNCERTIFIED in await gateway_text(fields, has_leaf=False)
+
+
+@pytest.mark.virtual_time
+async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of_its_site() -> None:
+    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
+    gateways = routes(is_relay=True, outbound_only=("dc2", "dc3"))
+    gateways.datacenter_nodes["dc3"] = gateways.datacenter_nodes["dc2"]
+    gateways.next_hops["dc3"] = ("dc3",)
+    async with running_agent() as agent:
+        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, gateways)
+        seen = agent.serve(GATEWAY, has_tunnels=True, splicer_directory="/run/splicer")
+        await asyncio.sleep(10)
+    clusters = {
+        name: Cluster.FromString(row.body) for name, row in seen[-1].of_type(CLUSTER).items()
+    }
+    payload = clusters["splicer"].health_checks[0].tcp_health_check.send.text
+    sites = {row.path: row for row in SplicerPlan.decode(bytes.fromhex(payload)).sites}
+    assert len({row.host for row in sites.values()}) == 2
+    listener = Listener.FromString(seen[-1].of_type(LISTENER)["default:0.0.0.0:8443"].body)
+    for chain in (row for row in listener.filter_chains if row.name.startswith("spare-")):
+        proxy = TcpProxy.FromString(chain.filters[-1].typed_config.value)
+        (member,) = clusters[proxy.cluster].load_assignment.endpoints[0].lb_endpoints
+        site = sites.pop(member.endpoint.address.pipe.path)
+        tls = DownstreamTlsContext.FromString(chain.transport_socket.typed_config.value)
+        secret = tls.common_tls_context.validation_context_sds_secret_config
+        assert tls.require_client_certificate.value
+        assert secret.name == f"tunnel:{site.datacenter}"
+        assert pop_leases(chain).held == {f"tunnel/member/{site.datacenter}/{chain.name}": 0}
+        assert (
+            site.host.encode()
+            in seen[-1].of_type(ENDPOINT)[f"server.{site.datacenter}.consul"].body
+        )
+    assert not sites
 
 
 def usable_stand_ins(resources: ResourceSet) -> set[str]:
