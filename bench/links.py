@@ -63,16 +63,17 @@ class Trial:
                 with netns.entered(self._topology.namespace(home)):
                     listener = socket.create_server(("", SERVICE.port))
                 stack.callback((await asyncio.start_server(self._serve, sock=listener)).close)
-            cells = await self._new_connections()
+            cells: dict[str, str] = {}
             for measure in (
-                self._relay_cpu,
-                self._lossy,
                 self._upload,
+                self._lossy,
                 self._outage,
                 self._small_packets,
+                self._relay_cpu,
             ):
                 cells |= await measure()
-            return cells | await self._idle(idle_s) | await self._killed_gateway()
+            cells |= await self._idle(idle_s)
+            return cells | await self._new_connections() | await self._killed_gateway()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(*_FAILED, asyncio.CancelledError):
@@ -167,6 +168,10 @@ class Trial:
 
     async def _upload(self) -> dict[str, str]:
         await self._shape(replace(LINK, round_trip_s=0.3))
+        for _ in range(
+            12
+        ):  # Spares that have measured a shorter round trip would leave slow start early.
+            await self._call()
         with suppress(*_FAILED):
             async with asyncio.timeout(TRANSFER_S), self._connect() as (_, writer):
                 writer.write(b"0\n")

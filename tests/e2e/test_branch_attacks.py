@@ -76,8 +76,8 @@ def _add_service(node: Node, arguments: str) -> None:
     node.run(f"(unset CONSUL_HTTP_TOKEN; proconsul {command} >> sidecars.log 2>&1 &)")
 
 
-@pytest.fixture
-def sites(tmp_path: Path) -> Iterator[Sites]:
+@pytest.fixture(params=["", "-outbound-only"], ids=["direct", "tunnel"])
+def sites(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Sites]:
     peers.namespaces()
     with some_machines(tmp_path, range(1, 5), only_gateways((1, 2), (3,), (4,))) as shells:
         for shell in shells:
@@ -94,7 +94,7 @@ def sites(tmp_path: Path) -> Iterator[Sites]:
         for node, options in {
             client: "-role client -service ledger",
             member: "",
-            branch: "-branch -service till",
+            branch: f"-branch -service till {request.param}",
         }.items():
             output = centre.until(f"proconsul federation invite {node.datacenter} {options}")
             assert not node.set_up("-join " + re.findall(r"proconsul1_\S+", output)[0])

@@ -68,6 +68,7 @@ def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:
     "event",
     [
         *SAMPLE,
+        "wan_outage",
         "rotate_ca",
         "called_gateway_stopped",
         "calling_gateway_killed",

@@ -144,9 +144,7 @@ class Agent:
     async def _resolve(self, _token: str) -> Any:
         return self.authorizer()
 
-    def serve(
-        self, proxy: c.NodeService, token: str = "", *, **envoy: Any
-    ) -> list[ResourceSet]:
+    def serve(self, proxy: c.NodeService, token: str = "", **envoy: Any) -> list[ResourceSet]:
         """Registers a proxy. Returns a list that gets each of its configurations."""
         seen: list[ResourceSet] = []
 

@@ -14,7 +14,7 @@ from proconsul.mesh.envoy.leases import set_leases
 from proconsul.mesh.envoy.resources import XdsResource, encode
 from proconsul.mesh.envoy.tunnels import TunnelPeer
 
-CONNECTIONS_MAX = 8192 + 512
+CONNECTIONS_MAX = 4096 + 2048 + 4608 + 512
 """For one gateway: its shares of the splicer's budgets, and its spares."""
 
 

@@ -21,8 +21,9 @@ class CallKind(StrEnum):
     """Strangers may use this route, as for a first contact."""
 
 
-POOLS = {CallKind.SERVICES: 8192, CallKind.VISITORS: 4096, CallKind.SERVERS: 4096}
-"""Each call takes two or more of the 50,000 connections that Envoy accepts."""
+POOLS = {CallKind.SERVICES: 8192, CallKind.VISITORS: 4096, CallKind.SERVERS: 9216}
+"""Each call takes two or more of the 50,000 connections that Envoy accepts. A site's share for
+servers exceeds the unfinished handshakes that a server keeps, because only that server can tell them apart."""
 
 
 class BudgetSpentError(ConnectionRefusedError):

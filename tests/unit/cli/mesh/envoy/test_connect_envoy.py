@@ -396,7 +396,7 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
         ("-gateway=mesh", "--drain-time-s 1 --drain-strategy immediate"),
         (
             "-gateway=mesh -envoy-version=1.40.0",
-            "--component-log-level io:warn --drain-time-s 1 --drain-strategy immediate",
+            "--component-log-level io:critical --drain-time-s 1 --drain-strategy immediate",
         ),
         (
             "-gateway=mesh -envoy-version=1.40.0 -- -l debug",
@@ -408,6 +408,7 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
 )
 def test_proxies_drain_quickly(flags: str, options: str, monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[str] = []
+    monkeypatch.setattr(launcher, "start_splicer", lambda: "/run/splicer")
     monkeypatch.setattr(launcher, "exec_envoy", lambda *call: given.extend(call[2]))
     run(
         [
