@@ -84,8 +84,21 @@ def _gateway_mib(hub: Node) -> int:
     return sum(map(int, sizes.split())) >> 10
 
 
-def _wait_for_requests(shop: Node, count: int) -> None:
-    shop.until(f"test $(ss -Htn state established sport 8080 | wc -l) -ge {count}")
+def _open_requests(shop: Node) -> int:
+    return int(shop.run("ss -Htn state established sport 8080 | wc -l"))
+
+
+def _flood(stack: ExitStack, hub: Node, shop: Node, method: str, count: int) -> None:
+    """Visits until the shop has so many requests. On a busy machine, some handshakes time out."""
+    sent = 0
+    while (present := _open_requests(shop)) < count:
+        streams = min(count - present, 100)
+        stack.enter_context(_visit(hub, method, streams))
+        sent += streams
+        deadline = time.monotonic() + 15
+        while _open_requests(shop) < present + streams and time.monotonic() < deadline:
+            time.sleep(0.3)
+    print(f"[measured] {sent} requests were sent, and {present} are open")
 
 
 def _expect_private_calls(hub: Node) -> None:
@@ -111,17 +124,17 @@ def test_floods_leave_private_calls_and_an_enrolment_working(tmp_path: Path) -> 
         hub.until(CALL)
 
         before_mib = _gateway_mib(hub)
-        with _visit(hub, "GET", 60):
-            _wait_for_requests(shop, 60)
+        with ExitStack() as flood:
+            _flood(flood, hub, shop, "GET", 60)
             time.sleep(10)
             _expect_private_calls(hub)
             grown_mib = _gateway_mib(hub) - before_mib
         print(f"[measured] 60 unread downloads take {grown_mib} MiB of the relay's gateway")
 
         with ExitStack() as flood:
-            for number in range(1, 26):
+            _flood(flood, hub, shop, "POST", 2000)
+            for _ in range(3):
                 flood.enter_context(_visit(hub, "POST", 100))
-                _wait_for_requests(shop, min(100 * number, 2000))
             _expect_private_calls(hub)
             hub.until("grep 'its share of 2048 calls of visitors' connect.log")
             hello = _real_hello("server.shop1.consul")
@@ -131,5 +144,5 @@ def test_floods_leave_private_calls_and_an_enrolment_working(tmp_path: Path) -> 
             _expect_private_calls(hub)
             newcomer.join(hub, "-branch -outbound-only")
             hub.until(f"{WRITE}shop2")
-            _wait_for_requests(shop, 2000)
+            assert _open_requests(shop) >= 2000
         assert grown_mib < 80

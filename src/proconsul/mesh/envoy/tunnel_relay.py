@@ -7,6 +7,7 @@ mutual TLS, and leads to a socket of the splicer that no other entrance leads to
 from __future__ import annotations
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from google.protobuf.wrappers_pb2 import UInt32Value
 
 from proconsul.mesh.envoy import clusters, listeners, tunnels
 from proconsul.mesh.envoy.assembly import Part
@@ -37,7 +38,7 @@ def entrance_chain(spoke: TunnelPeer, tunnel_id: str) -> bytes:
 def entrance_cluster(tunnel_id: str, path: str) -> Part:
     """Yields the cluster for the splicer's socket at `path`."""
     cluster = tunnels.splicer_cluster(_cluster_name(tunnel_id), path)
-    limit = {"value": CONNECTIONS_MAX}
+    limit = UInt32Value(value=CONNECTIONS_MAX)
     cluster.circuit_breakers.thresholds.add(max_connections=limit, max_pending_requests=limit)
     yield XdsResource.of(cluster.name, cluster)
 

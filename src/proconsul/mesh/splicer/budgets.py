@@ -23,7 +23,7 @@ class CallKind(StrEnum):
 
 POOLS = {CallKind.SERVICES: 8192, CallKind.VISITORS: 4096, CallKind.SERVERS: 9216}
 """Each call takes two or more of the 50,000 connections that Envoy accepts. A site's share for
-servers exceeds the unfinished handshakes that a server keeps, because only that server can tell them apart."""
+servers exceeds the unfinished handshakes that a server keeps, since only that server can evict them."""
 
 
 class BudgetSpentError(ConnectionRefusedError):

@@ -38,7 +38,7 @@ class Splicer:
 
     def apply(self, plan: SplicerPlan) -> bool:
         """Starts and stops only the tunnels that have changed. Returns True if all have started."""
-        wanted = dict.fromkeys([*plan.sites, *plan.relays])
+        wanted: dict[SiteGateway | RelayGateway, None] = dict.fromkeys([*plan.sites, *plan.relays])
         for gateway in [row for row in self.ends if row not in wanted]:
             self.ends.pop(gateway).close()
         for gateway in [row for row in wanted if row not in self.ends]:

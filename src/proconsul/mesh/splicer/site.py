@@ -71,8 +71,8 @@ class RelayDialler:
             try:
                 while len(orders) < ORDERS_MAX:
                     control.send(protocol.ACK)
-                    for _ in range(messages.count(protocol.DIAL)):
-                        orders.spawn("spare", self._supply_spare(session_id))
+                    for _order in range(messages.count(protocol.DIAL)):
+                        _ = orders.spawn("spare", self._supply_spare(session_id))
                     messages = await _read_messages(control)
             except OSError as error:
                 log.warning("%s has ended: %s", self._name, str(error) or "the relay is silent")
@@ -84,7 +84,7 @@ class RelayDialler:
                 spare = stack.enter_context(closing(await sockets.connect(self._gateway.path)))
                 spare.send(self._greeting(protocol.SPARE, session_id))
                 if await spare.read(len(protocol.START)) == protocol.START:
-                    self._scope.spawn("call", self._carry(spare))
+                    _ = self._scope.spawn("call", self._carry(spare))
                     stack.pop_all()
                 return
             await backoff.wait()

@@ -20,6 +20,7 @@ SocketAddress: TypeAlias = str | tuple[str, int]
 """The path of a Unix socket, or a host and a port."""
 BUFFER_BYTES = 128 * 1024
 """Linux doubles it. Without a limit, a stalled call would hold megabytes in each loopback connection."""
+ACCEPTS_PER_EVENT_MAX = 16
 ACCEPT_PAUSE_S = 1.0
 
 
@@ -123,9 +124,9 @@ class Acceptor:
         while True:
             await self._listener.wait_readable()
             try:
-                for _ in range(16):
+                for _number in range(ACCEPTS_PER_EVENT_MAX):
                     raw, _address = self._listener.raw.accept()
-                    self._scope.spawn("serve", self._run(BareSocket(raw)))
+                    _ = self._scope.spawn("serve", self._run(BareSocket(raw)))
             except (BlockingIOError, ConnectionError):
                 continue
             except OSError as error:
