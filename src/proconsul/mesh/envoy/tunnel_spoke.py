@@ -23,8 +23,8 @@ from proconsul.mesh.splicer_plan import LABEL_TLV, RelayGateway
 EXIT = "tunnel-exit"
 SEGMENT_BYTES_MAX = 1220
 """Packets then fit the smallest MTU of IPv6. The SYN announces it, so it holds in both directions."""
-KEEPALIVE_IDLE_S = clusters.KEEPALIVE_IDLE_S + 10
-"""The relay's probes come sooner and restart this timer, so only one end pays for a working connection."""
+KEEPALIVE_IDLE_S = 120
+"""The relay's more frequent probes already keep the entries of a NAT alive."""
 _TCP_MAXSEG = 2
 
 
