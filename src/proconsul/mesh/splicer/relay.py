@@ -48,7 +48,7 @@ class StandIn:
         self._gateway = gateway
         self._copier = copier
         self._budgets = budgets
-        self._warned_at = -math.inf
+        self._warned_at: dict[str, float] = {}
         self._server_carriers: set[Spare] = set()
         self.stock: SpareStock | None = None
         with ExitStack() as stack:
@@ -87,7 +87,8 @@ class StandIn:
         try:
             await stock.run()
         except OSError as error:
-            self._warn(f"a tunnel of {self._gateway.datacenter} has ended: {error}")
+            reason = error if self.stock is stock else "it was replaced or removed"
+            self._warn("session", f"a tunnel of {self._gateway.datacenter} has ended: {reason}")
         finally:
             if self.stock is stock:
                 self._set_stock(None)
@@ -109,7 +110,7 @@ class StandIn:
                 else:
                     await legacy.pass_call(self._gateway, call, self._copier)
         except BudgetSpentError as error:
-            self._warn(f"{error}, so further ones are refused")
+            self._warn(kind, f"{error}, so further ones are refused")
 
     async def _carry(self, kind: CallKind, call: BareSocket) -> None:
         spare = None
@@ -137,10 +138,11 @@ class StandIn:
         async with asyncio.timeout(SETUP_TIMEOUT_S):
             await spare.has_responded.wait()
 
-    def _warn(self, message: str) -> None:
+    def _warn(self, topic: str, message: str) -> None:
+        """Sites and strangers cause these events, so each topic has a rate limit."""
         now = asyncio.get_running_loop().time()
-        if now - self._warned_at >= WARNING_INTERVAL_S:
-            self._warned_at = now
+        if now - self._warned_at.get(topic, -math.inf) >= WARNING_INTERVAL_S:
+            self._warned_at[topic] = now
             log.warning("%s", message)
 
 
