@@ -12,8 +12,8 @@ import os
 import socket
 import sys
 import termios
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 from proconsul.mesh.splicer.protocol import LENGTH_BYTES
 from proconsul.mesh.splicer.sockets import BareSocket
@@ -43,23 +43,18 @@ class Copier:
 
         `carrier` leads to the other splicer. Its frames begin when `wait_for_start` has returned.
         """
-        try:
-            async with asyncio.TaskGroup() as group:
-                sending = group.create_task(self._send_frames(call, carrier))
-                if wait_for_start:
-                    await wait_for_start()
-                # A failed write consumes the socket's error, after which a read would see an orderly
-                # end. This runs in the group's own task, so its failure cancels the reader first.
-                await self._receive_frames(carrier, call)
-                watching = group.create_task(carrier.wait_readable())
-                await asyncio.wait([sending, watching], return_when=asyncio.FIRST_COMPLETED)
-                watching.cancel()
-                if not sending.done():
-                    raise ConnectionError("the other splicer has closed before our last frame")
-        except* OSError:
-            carrier.close()
-            await asyncio.sleep(RESET_DELAY_S)
-            call.reset()
+        async with reset_on_failure(call), asyncio.TaskGroup() as group:
+            sending = group.create_task(self._send_frames(call, carrier))
+            if wait_for_start:
+                await wait_for_start()
+            # A failed write consumes the socket's error, after which a read would see an orderly
+            # end. This runs in the group's own task, so its failure cancels the reader first.
+            await self._receive_frames(carrier, call)
+            watching = group.create_task(carrier.wait_readable())
+            await asyncio.wait([sending, watching], return_when=asyncio.FIRST_COMPLETED)
+            watching.cancel()
+            if not sending.done():
+                raise ConnectionError("the other splicer has closed before our last frame")
 
     async def _send_frames(self, call: BareSocket, carrier: BareSocket) -> None:
         while True:
@@ -101,6 +96,19 @@ class Copier:
             self._idle.append(pipe)
         else:
             _close_pipe(pipe)
+
+
+@asynccontextmanager
+async def reset_on_failure(*connections: BareSocket) -> AsyncIterator[None]:
+    """Resets the connections if the task group within fails. It suppresses only `OSError`."""
+    try:
+        yield
+    except ExceptionGroup as errors:  # Within `except*`, Python 3.11.2 would wrap a cancellation.
+        await asyncio.sleep(RESET_DELAY_S)
+        for connection in connections:
+            connection.reset()
+        if errors.split(OSError)[1]:
+            raise
 
 
 async def wait_for_data(source: BareSocket) -> int:

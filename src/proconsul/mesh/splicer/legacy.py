@@ -10,7 +10,7 @@ import socket
 from contextlib import closing, suppress
 
 from proconsul.mesh.splicer import sockets
-from proconsul.mesh.splicer.copying import RESET_DELAY_S, Copier, wait_for_data
+from proconsul.mesh.splicer.copying import Copier, reset_on_failure, wait_for_data
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import SERVERS_PORT, RelayGateway, SiteGateway
 from proconsul.runtime import portable
@@ -115,11 +115,6 @@ async def join(first: BareSocket, second: BareSocket, copier: Copier) -> None:
             await copier.move(source, target, count)
         target.raw.shutdown(socket.SHUT_WR)
 
-    try:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(copy(second, first))
-            await copy(first, second)
-    except* OSError:
-        await asyncio.sleep(RESET_DELAY_S)
-        first.reset()
-        second.reset()
+    async with reset_on_failure(first, second), asyncio.TaskGroup() as group:
+        group.create_task(copy(second, first))
+        await copy(first, second)

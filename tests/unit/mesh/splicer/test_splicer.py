@@ -133,6 +133,18 @@ async def test_only_a_whole_response_ends_in_order(hub: Hub, length: int) -> Non
     assert (end.type is ConnectionResetError) == (length < len(whole))
 
 
+async def test_a_broken_call_can_be_cancelled_before_its_reset(
+    hub: Hub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copying, "RESET_DELAY_S", 60)
+    call, carrier = (
+        hub.stack.enter_context(closing(BareSocket(raw))) for raw in socket.socketpair()
+    )
+    carrier.close()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(hub.copier.carry(call, carrier), 0.02)
+
+
 async def test_the_data_of_a_broken_call_reaches_no_other(hub: Hub) -> None:
     feed, source, target, drain = (
         hub.stack.enter_context(closing(BareSocket(raw)))
