@@ -83,7 +83,8 @@ class RelayDialler:
             with suppress(OSError), ExitStack() as stack:
                 spare = stack.enter_context(closing(await sockets.connect(self._gateway.path)))
                 spare.send(self._greeting(protocol.SPARE, session_id))
-                if await spare.read(len(protocol.START)) == protocol.START:
+                message = await spare.read(len(protocol.START))
+                if message == protocol.START and not self._scope.closed:
                     _ = self._scope.spawn("call", self._carry(spare))
                     stack.pop_all()
                 return
