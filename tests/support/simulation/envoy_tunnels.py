@@ -80,7 +80,7 @@ def _port_of(address: SocketAddress) -> Address:
 def listen(
     scope: TaskScope, address: SocketAddress, serve: Callable[[Any], Awaitable[None]]
 ) -> Any:
-    """Replaces `Acceptor`."""
+    """Replaces `BareListener`."""
 
     async def run(stream: tcp.TcpStream) -> None:
         with closing(SimulatedSocket(stream)) as connection, suppress(OSError):

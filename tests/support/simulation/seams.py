@@ -357,7 +357,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     command = "proconsul.mesh.envoy_process.launcher"
     patch.setattr(f"{command}.exec_envoy", lambda _, text, *__: block_on(Envoy(text).run()))
     patch.setattr(f"{command}.start_splicer", lambda: "/run/splicer")
-    patch.setattr("proconsul.mesh.splicer.sockets.Acceptor", envoy_tunnels.listen)
+    patch.setattr("proconsul.mesh.splicer.sockets.BareListener", envoy_tunnels.listen)
     patch.setattr("proconsul.mesh.splicer.sockets.connect", envoy_tunnels.connect)
     patch.setattr(f"{command}.reported_version", lambda _: "1.40.0")
     # All simulated processes share one environment.

@@ -47,7 +47,7 @@ class LegacyGate:
         self._acceptor = None
         if gateway.legacy_host:
             address = gateway.legacy_host, SERVERS_PORT
-            self._acceptor = sockets.Acceptor(scope, address, self._serve)
+            self._acceptor = sockets.BareListener(scope, address, self._serve)
 
     def close(self) -> None:
         if self._acceptor:

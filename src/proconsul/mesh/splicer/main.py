@@ -91,7 +91,7 @@ async def _run(directory: str) -> None:
     lifeline = BareSocket(socket.socket(fileno=sys.stdin.fileno()))
     async with TaskScope("splicer") as scope:
         splicer = Splicer(scope, Copier(), CallBudgets())
-        plans = sockets.Acceptor(scope, f"{directory}/{PLAN_SOCKET}", splicer.serve_plan)
+        plans = sockets.BareListener(scope, f"{directory}/{PLAN_SOCKET}", splicer.serve_plan)
         with closing(plans), suppress(OSError):
             lifeline.send(b"+")
             await lifeline.read(1)

@@ -57,7 +57,7 @@ class StandIn:
                 ((gateway.host, SERVICES_PORT), partial(self._serve_call, CallKind.SERVICES)),
                 ((gateway.host, SERVERS_PORT), partial(self._serve_call, CallKind.SERVERS)),
             ):
-                stack.callback(sockets.Acceptor(scope, address, serve).close)
+                stack.callback(sockets.BareListener(scope, address, serve).close)
             self._acceptors = stack.pop_all()
 
     def close(self) -> None:

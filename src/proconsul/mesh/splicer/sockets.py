@@ -92,7 +92,7 @@ class BareSocket:
         self.close()
 
 
-class Acceptor:
+class BareListener:
     """Runs `serve` for each connection, and then closes that. Connections outlive the acceptor."""
 
     def __init__(
