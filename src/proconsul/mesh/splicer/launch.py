@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
@@ -9,13 +10,17 @@ import signal
 import socket
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from proconsul.mesh.splicer_plan import PLAN_SOCKET
+
 START_TIMEOUT_S = 60.0
 PARENT_BYTES_MAX = 47
 """The path of a Unix socket has at most 107 bytes."""
+_PREFIX = "proconsul-splicer-"
 _PROGRAM = (
     "import sys; sys.path.append(sys.argv[1]);"
     " from proconsul.mesh.splicer.main import main; main(sys.argv[2])"
@@ -81,5 +86,18 @@ def _make_directory() -> str:
     ):
         if parent and len(os.fsencode(parent)) <= PARENT_BYTES_MAX:
             with suppress(OSError):
-                return tempfile.mkdtemp(prefix="proconsul-splicer-", dir=parent)
+                remove_abandoned(Path(parent))
+                return tempfile.mkdtemp(prefix=_PREFIX, dir=parent)
     raise PermissionError("it cannot create a directory: set TMPDIR to a short, writable path")
+
+
+def remove_abandoned(parent: Path) -> None:
+    """Removes the directories of this user's splicers that were killed."""
+    for directory in parent.glob(f"{_PREFIX}*"):
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+            status = directory.lstat()
+            if status.st_uid != os.geteuid() or time.time() - status.st_mtime < START_TIMEOUT_S:
+                continue
+            probe.setblocking(False)
+            if probe.connect_ex(str(directory / PLAN_SOCKET)) == errno.ECONNREFUSED:
+                shutil.rmtree(directory)

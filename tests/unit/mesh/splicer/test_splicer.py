@@ -19,7 +19,7 @@ import pytest
 
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, client_hello
 from proconsul.mesh.envoy.tunnels import loopback_hosts
-from proconsul.mesh.splicer import copying, protocol, relay, sockets, spares
+from proconsul.mesh.splicer import copying, launch, protocol, relay, sockets, spares
 from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind
 from proconsul.mesh.splicer.main import Splicer
 from proconsul.mesh.splicer.sockets import BareSocket
@@ -255,6 +255,24 @@ async def test_chunks_of_any_size_arrive_whole_in_both_directions(hub: Hub, seed
             chunks = [rng.randbytes(int(2 ** rng.uniform(0, 19))) for _ in range(30)]
             group.create_task(write(source, chunks))
             group.create_task(expect(target, b"".join(chunks)))
+
+
+def test_only_the_directory_of_a_killed_splicer_is_removed() -> None:
+    names = [
+        "other",
+        *(f"proconsul-splicer-{state}" for state in ("running", "starting", "killed")),
+    ]
+    with tempfile.TemporaryDirectory(dir="/tmp") as parent, ExitStack() as stack:
+        for name in names:
+            os.mkdir(f"{parent}/{name}")
+            plan = stack.enter_context(socket.socket(socket.AF_UNIX))
+            plan.bind(f"{parent}/{name}/plan")
+            if name.endswith("running"):
+                plan.listen()
+            if not name.endswith("starting"):
+                os.utime(f"{parent}/{name}", (0, 0))
+        launch.remove_abandoned(Path(parent))
+        assert sorted(os.listdir(parent)) == names[:-1]
 
 
 def test_a_plan_of_a_later_release_is_understood() -> None:
