@@ -151,11 +151,11 @@ def diffie_hellman_pem(label: Literal["CERTIFICATE", "CERTIFICATE REQUEST", "PRI
     return f"-----BEGIN {label}-----\n{text}-----END {label}-----\n"
 
 
-def costly_hello() -> bytes:
+def costly_hello(server_name: str = "localhost") -> bytes:
     """Returns the first message of a TLS client that requests the most expensive curve."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_ecdh_curve("secp521r1")
     sent = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
-        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="localhost").do_handshake()
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=server_name).do_handshake()
     return sent.read()

@@ -14,7 +14,7 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.server.listener import Handlers, ListenerConfig, RpcListener
-from proconsul.rpc.server.session import RpcServerSession
+from proconsul.rpc.server.session import Dispatch, RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -79,6 +79,7 @@ class Service:
         timeout_s: float = 30.0,
         max_conns_per_client: int = 100,
         servers_have_names: bool = False,
+        on_enrolment: Dispatch | None = None,
     ) -> AsyncIterator[RpcListener]:
         handlers = Handlers(
             self.rpc,
@@ -86,6 +87,7 @@ class Service:
             self.tagged(b"snap"),
             self.tagged(b"pckt"),
             self.tagged(b"strm"),
+            on_enrolment=on_enrolment,
         )
         config = ListenerConfig(
             "dc1",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -64,6 +65,9 @@ class TcpStream(asyncio.BufferedProtocol):
         self._gone = WaiterSet()
         self._write_paused = self._read_paused = False
         self._eof_sent = self._closing = self._lost = False
+        self._eof_arrived = False
+        self.is_held = False
+        """True while `hold_open` applies."""
         self._end: str | None = None
         """Why the connection was lost, until that has been reported."""
         self.on_lost: Callable[[], None] | None = None
@@ -103,7 +107,8 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def eof_received(self) -> bool:
-        self._eof_waits = True
+        self._eof_waits = self._eof_arrived = True
+        self._gone.wake()
         self._deliver()
         return True  # keeps the other direction open until we close it
 
@@ -239,8 +244,27 @@ class TcpStream(asyncio.BufferedProtocol):
             self._eof_sent = True
             self._transport.write_eof()
 
+    def hold_open(self, *, is_held: bool) -> None:
+        """While the stream is held, it sends no FIN: `aclose` does nothing, and `abort` sends a reset."""
+        if is_held == self.is_held:
+            return
+        self.is_held = is_held
+        if not self.transport.is_closing() and (sock := self.transport.get_extra_info("socket")):
+            with suppress(OSError):  # the peer may have reset it
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_held, 0))
+
+    async def linger(self, timeout_s: float) -> None:
+        """Lets the peer of a held stream read what was sent. The hold ends if the peer closes in time."""
+        if not self.is_held:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self.bytes_sent and not (self._eof_arrived or self._lost):
+                    await self._gone.wait()
+        self.hold_open(is_held=not self._eof_arrived)
+
     async def aclose(self) -> None:
-        if self._transport is None or self._lost:
+        if self._transport is None or self._lost or self.is_held:
             return
         if not self._closing:
             self._closing = True

@@ -21,7 +21,7 @@ class TcpServer:
     """A listening socket. A task runs `handler(stream)` for every accepted stream.
 
     The stream is closed when the handler returns. New connections are dropped immediately if there are more
-    than `max_connections`, or if `admit` returns False, because that costs less than queueing them.
+    than `max_connections`, because that costs less than queueing them.
     """
 
     def __init__(
@@ -30,10 +30,8 @@ class TcpServer:
         *,
         name: str = "tcp",
         max_connections: int = 16384,
-        admit: Callable[[TcpStream], bool] | None = None,
     ) -> None:
         self._handler = handler
-        self._admit = admit
         self._max_connections = max_connections
         self._scope = TaskScope(name)
         self._servers: list[asyncio.Server] = []
@@ -90,9 +88,7 @@ class TcpServer:
         if self._scope.closed:  # the kernel had accepted it before the port was closed
             stream.abort()
             return
-        if len(self._scope) >= self._max_connections or (
-            self._admit is not None and not self._admit(stream)
-        ):
+        if len(self._scope) >= self._max_connections:
             self.refused += 1
             stream.abort()
             return

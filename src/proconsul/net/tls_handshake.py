@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from weakref import WeakKeyDictionary
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from proconsul.net.buffer import StreamError, WaiterSet
 from proconsul.net.stream import PushStream
@@ -72,12 +74,56 @@ class HandshakeInput:
         return data
 
 
+class _LifoSemaphore:
+    """Serves the newest waiter first (Maurer, "Fail at Scale", 2015)."""
+
+    def __init__(self, slots: int) -> None:
+        self._free = slots
+        self._waiters: dict[asyncio.Event, None] = {}
+
+    @asynccontextmanager
+    async def slot(self) -> AsyncIterator[None]:
+        granted = asyncio.Event()
+        self._waiters[granted] = None
+        self._grant()
+        try:
+            await granted.wait()
+            yield
+        finally:
+            self._waiters.pop(granted, None)
+            if granted.is_set():
+                self._free += 1
+                self._grant()
+
+    def _grant(self) -> None:
+        if self._free and self._waiters:
+            self._free -= 1
+            self._waiters.popitem()[0].set()
+
+
+class _FirstSteps:
+    """The queue of ClientHellos, in which the newest of each host comes first.
+
+    Everybody behind a gateway is one host. In the order of arrival, a backlog would make all of them late.
+    """
+
+    def __init__(self) -> None:
+        self._shared = asyncio.Semaphore(STEPS_MAX)
+        self._by_host = WeakValueDictionary[str, _LifoSemaphore]()
+
+    @asynccontextmanager
+    async def slot(self, host: str) -> AsyncIterator[None]:
+        of_host = self._by_host.setdefault(host, _LifoSemaphore(STEPS_OF_HOST_MAX))
+        async with of_host.slot(), self._shared:
+            yield
+
+
 class _HandshakeThread:
     """Handshakes that have begun have a queue of their own, so that they finish in a thundering herd."""
 
     def __init__(self) -> None:
         self.worker = WorkerPool("handshakes")
-        self.first_steps = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
+        self.first_steps = _FirstSteps()
         self.later_steps = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
 
 

@@ -18,7 +18,6 @@ from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.gate import CallGate
 from proconsul.rpc.methods.streams import STREAM
 from proconsul.rpc.server.admitted_peers import BranchOf
-from proconsul.rpc.server.enrolment import serve_enrolment
 from proconsul.rpc.server.listener import (
     Handlers,
     ListenerConfig,
@@ -94,9 +93,7 @@ class ServerPort:
             on_wan_packet=tunnel.ingest_packets if tunnel else _refuse,
             on_wan_stream=tunnel.ingest_stream if tunnel else _refuse,
             on_insecure_rpc=self._serve_insecure_rpc,
-            on_enrolment=partial(serve_enrolment, forwarder.dispatch)
-            if config.agent_ca.enabled
-            else None,
+            on_enrolment=forwarder.dispatch if config.agent_ca.enabled else None,
         )
         self._listener = RpcListener(
             config=listener_config,

@@ -140,7 +140,8 @@ async def test_an_impostor_never_sees_the_secret(
         context = contexts.server(client_certificate=False, alpn=(enrolment.ALPN,))
         with suppress(StreamError):
             secure = await server_handshake(tcp, context, deadline=_deadline())
-            await enrolment.serve_enrolment(dispatch, secure)
+            if request := await enrolment.read_request(secure):
+                await secure.write(await enrolment.respond(dispatch, request, secure.peer))
             await secure.aclose()
 
     impostor = TcpServer(serve, name="impostor")
@@ -171,17 +172,21 @@ async def test_an_unreachable_gateway_is_named_with_a_remedy() -> None:
         await enrol(line, applicant("s1", "server"), timeout_s=0.05)
 
 
-def test_a_flood_through_the_gateways_leaves_the_lan_its_share() -> None:
-    limits = enrolment.EnrolmentLimits()
-
-    def admitted(attempts: int, *, is_gateway: bool) -> int:
-        count = 0
-        with ExitStack() as stack, suppress(StreamError):
-            while count < attempts:
-                stack.enter_context(limits.slot(f"10.0.0.{count}", 0.0, is_gateway=is_gateway))
-                count += 1
-        return count
-
-    assert admitted(100, is_gateway=True) == 32
-    assert sum(admitted(1, is_gateway=True) for _ in range(1000)) == enrolment.BURST - 32
-    assert admitted(100, is_gateway=False) == 64
+@pytest.mark.slow
+async def test_neither_idle_connections_nor_junk_calls_keep_a_machine_from_enrolling(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(enrolment, "REQUEST_S", 600.0)
+    monkeypatch.setattr(joiner, "RETRY_S", 600.0)
+    address = cluster.first.config.addresses.rpc_advertise
+    line = await cluster.invite("dc1", "client")
+    context = _anonymous(enrolment.ALPN)
+    with ExitStack() as idle:
+        for _ in range(cluster.first.config.limits.rpc_max_conns_per_client + 32):
+            tcp = await connect(address, _deadline())
+            idle.callback(tcp.abort)
+            with suppress(TlsError):
+                await client_handshake(tcp, context, deadline=_deadline())
+        for _ in range(250):
+            await _call(address, [enrolment.ALPN], ("Enrolment.Roots", b"\x80"))
+        assert (await enrol(line, applicant("web"))).certificate

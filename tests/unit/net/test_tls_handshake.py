@@ -120,3 +120,13 @@ async def test_a_handshake_that_has_begun_does_not_queue_behind_new_ones() -> No
 
 async def test_a_handshake_that_was_queued_for_too_long_costs_nothing() -> None:
     assert len(await thundering_herd(200, queued_s=0)) == 2 * STEPS_MAX
+
+
+async def test_a_new_hello_overtakes_the_backlog_of_its_host_and_late_ones_keep_no_slot() -> None:
+    steps: list[object] = []
+    now = asyncio.get_running_loop().time()
+    herd = [cast("ssl.SSLObject", CountedConnection(steps)) for _ in range(50)]
+    late = (handshake_step(row, "gateway", now) for row in herd[:25])
+    timely = (handshake_step(row, "gateway", now + TIMEOUT_S) for row in herd[25:])
+    await asyncio.gather(*late, *timely, return_exceptions=True)
+    assert steps[STEPS_OF_HOST_MAX:] == herd[25:][::-1]

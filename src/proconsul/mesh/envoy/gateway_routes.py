@@ -64,6 +64,8 @@ class GatewayRoute:
     """With only a direct link: the server name by which Envoy checks each of several gateways."""
     uplink: Uplink | None = None
     """If it is set, it replaces `detours`, none of which is a direct link."""
+    connections_max: int = clusters.CONNECTIONS_MAX
+    """The circuit breaker of a route for servers."""
 
     @property
     def is_public(self) -> bool:
@@ -103,8 +105,9 @@ def route_clusters(
     cluster = clusters.new_cluster(
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
-    if not route.for_servers:
-        clusters.set_limits(cluster, Settings(limits))
+    if route.for_servers:
+        limits = {"max_connections": route.connections_max}
+    clusters.set_limits(cluster, Settings(limits))
     _add_checks(cluster, route)
     if route.is_remote:
         relays.mark_detours(cluster)

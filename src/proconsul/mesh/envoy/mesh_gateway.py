@@ -50,6 +50,12 @@ from proconsul.mesh.envoy.tunnel_plan import TunnelPlanner
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_secrets
 from proconsul.mesh.envoy.uplinks import Uplink, uplink_clusters
 
+SERVER_CONNECTIONS_MAX = 6144
+"""The limit for the route to one of our servers, which is open to strangers (ADR 80).
+
+It exceeds the unfinished handshakes that a server keeps, because Envoy cannot evict. Five such routes, and
+the one to any server, cannot use up the connections of the gateway.
+"""
 _NOBODY = Sources()
 
 
@@ -281,7 +287,13 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
         yield GatewayRoute(every, (every,), endpoints, clusters.SERVER_CONNECT_TIMEOUT_S)
         for server in sorted(snapshot.servers):
             name = server_sni(own, snapshot.domain, server.node)
-            yield GatewayRoute(name, (name,), (server.endpoint,), clusters.SERVER_CONNECT_TIMEOUT_S)
+            yield GatewayRoute(
+                name,
+                (name,),
+                (server.endpoint,),
+                clusters.SERVER_CONNECT_TIMEOUT_S,
+                connections_max=SERVER_CONNECTIONS_MAX,
+            )
 
 
 def _connect_timeout_s(

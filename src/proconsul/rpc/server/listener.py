@@ -32,15 +32,18 @@ from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.server import enrolment
 from proconsul.rpc.server.admitted_peers import AdmittedPeers
+from proconsul.rpc.server.session import Dispatch
+from proconsul.rpc.server.slots import PortConnection, PortSlots
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import Limits
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
+from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -94,7 +97,7 @@ class Handlers(Struct, frozen=True):
     on_wan_packet: StreamHandler
     on_wan_stream: StreamHandler
     on_insecure_rpc: StreamHandler | None = None
-    on_enrolment: StreamHandler | None = None
+    on_enrolment: Dispatch | None = None
     on_membership: StreamHandler | None = None
     on_grpc: Callable[[StreamSlot, PushStream], Awaitable[None]] | None = None
 
@@ -124,9 +127,11 @@ class RpcListener:
         self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
-        self._enrolments = enrolment.EnrolmentLimits()
+        self._enrolments = FairSemaphore(enrolment.CALLS_MAX, of_client=enrolment.CALLS_OF_HOST_MAX)
+        self._slots = PortSlots(self.limiter)
+        self._logged = LogDeduplicator()
         self._moves = asyncio.Semaphore(MOVES_MAX)
-        self._server = TcpServer(self._handle, name="rpc", admit=self._admit)
+        self._server = TcpServer(self._handle, name="rpc")
 
     async def start(self, host: str, port: int) -> None:
         """Listens on (host, port). Raises `OSError`."""
@@ -148,14 +153,6 @@ class RpcListener:
 
     # -- accepting
 
-    def _admit(self, stream: TcpStream) -> bool:
-        host = stream.peer.address[0]
-        if self.limiter.acquire(host):
-            self._metrics.incr("consul.rpc.accept_conn")
-            return True
-        self._too_many(stream.peer)
-        return False
-
     def _too_many(self, peer: PeerInfo) -> None:
         self._metrics.incr("consul.rpc.conn_limit_exceeded")
         log.error(
@@ -163,7 +160,32 @@ class RpcListener:
         )
 
     async def _handle(self, stream: TcpStream) -> None:
-        connection = _Connection(stream, self.limiter)
+        host = stream.peer.address[0]
+        connection = PortConnection(stream, asyncio.timeout(None), host)
+        # A gateway would keep a half-closed connection for as long as a stranger wants.
+        stream.hold_open(is_held=host in self.limiter.gateways)
+        try:
+            async with connection.eviction:
+                if not self._slots.admit(connection):
+                    self._too_many(stream.peer)
+                    return
+                self._metrics.incr("consul.rpc.accept_conn")
+                await self._serve_connection(connection)
+                await stream.linger(enrolment.CALL_S)
+        except TimeoutError:
+            self._metrics.incr("consul.rpc.conn_limit_exceeded")
+            if self._logged.should_log("", asyncio.get_running_loop().time()):
+                log.warning(
+                    "too many unfinished handshakes, closing the oldest: conn=%s",
+                    _from(stream.peer),
+                )
+        finally:
+            self._slots.release(connection)
+            if stream.is_held:
+                stream.abort()
+
+    async def _serve_connection(self, connection: PortConnection) -> None:
+        stream = connection.tcp
         try:
             await self._sniff(connection)
         except TlsError as error:
@@ -172,10 +194,8 @@ class RpcListener:
             log.error("failed to read first byte: conn=%s error=i/o timeout", _from(stream.peer))
         except StreamError as error:
             log.debug("connection ended: conn=%s error=%s", _from(stream.peer), error)
-        finally:
-            connection.release()
 
-    async def _sniff(self, connection: _Connection) -> None:
+    async def _sniff(self, connection: PortConnection) -> None:
         stream = connection.tcp
         deadline = asyncio.get_running_loop().time() + self._config.handshake_timeout_s
         async with asyncio.timeout_at(deadline):
@@ -198,20 +218,24 @@ class RpcListener:
         else:
             await self._dispatch_typed(stream, first, connection)
 
-    async def _native_tls(self, connection: _Connection, tls: TlsContexts, deadline: float) -> None:
-        if (handler := self._handlers.on_enrolment) is not None:
+    async def _native_tls(
+        self, connection: PortConnection, tls: TlsContexts, deadline: float
+    ) -> None:
+        if (dispatch := self._handlers.on_enrolment) is not None:
             async with asyncio.timeout_at(deadline):
                 is_enrolment = await enrolment.offers_enrolment(connection.tcp)
             if is_enrolment:
-                await self._enrolment(handler, connection, tls, deadline)
+                await self._enrolment(dispatch, connection, tls, deadline)
                 return
         context = tls.server(client_certificate=True, alpn=ALPN_NAMES)
         secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
         async with _established(secure):
+            # A refused certificate has no key, and stays evictable.
             key = self.admitted.limiter_key(secure.peer)
-            if key and not connection.become(key):
+            if key and not self._slots.establish(connection, key):
                 self._too_many(secure.peer)
                 return
+            connection.tcp.hold_open(is_held=False)
             purpose = _BY_ALPN[secure.peer.alpn or ""]
             log.debug(
                 "accepted nativeTLS RPC: sni=%s protocol=%s conn=%s",
@@ -221,18 +245,22 @@ class RpcListener:
                 await self._dispatch(secure, purpose, connection)
 
     async def _enrolment(
-        self, handler: StreamHandler, connection: _Connection, tls: TlsContexts, deadline: float
+        self, dispatch: Dispatch, connection: PortConnection, tls: TlsContexts, deadline: float
     ) -> None:
-        host = connection.tcp.peer.address[0]
-        now = asyncio.get_running_loop().time()
-        with self._enrolments.slot(host, now, is_gateway=host in self.limiter.gateways):
-            context = tls.server(client_certificate=False, alpn=(enrolment.ALPN,))
-            secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
-            async with _established(secure):
-                await self._on_main_loop(handler, secure, connection)
+        context = tls.server(client_certificate=False, alpn=(enrolment.ALPN,))
+        secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
+        host = "gateways" if connection.key in self.limiter.gateways else connection.key
+        async with _established(secure):
+            if (request := await enrolment.read_request(secure)) is None:
+                return
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(enrolment.CALL_S), self._enrolments.slot(host):
+                    with self._slots.protected(connection):
+                        call = enrolment.respond(dispatch, request, secure.peer)
+                        await secure.write(await (self._home.run(call) if self._home else call))
 
     async def _wrapped_tls(
-        self, connection: _Connection, tls: TlsContexts, deadline: float
+        self, connection: PortConnection, tls: TlsContexts, deadline: float
     ) -> None:
         stream = connection.tcp
         context = tls.server(client_certificate=tls.config.verify_incoming)
@@ -251,7 +279,7 @@ class RpcListener:
             await self._dispatch_typed(secure, first[0], connection)
 
     async def _insecure_tls(
-        self, connection: _Connection, tls: TlsContexts, deadline: float
+        self, connection: PortConnection, tls: TlsContexts, deadline: float
     ) -> None:
         stream = connection.tcp
         handler = self._handlers.on_insecure_rpc
@@ -261,22 +289,28 @@ class RpcListener:
         context = tls.server(client_certificate=False)
         secure = await server_handshake(stream, context, deadline=deadline)
         async with _established(secure):
+            self._establish(connection)
             await self._on_main_loop(handler, secure, connection)
+
+    def _establish(self, connection: PortConnection) -> None:
+        self._slots.establish(connection)
+        connection.tcp.hold_open(is_held=False)
 
     # -- dispatching
 
     async def _dispatch_typed(
-        self, stream: PushStream, type_byte: int, connection: _Connection
+        self, stream: PushStream, type_byte: int, connection: PortConnection
     ) -> None:
         purpose = _BY_TYPE_BYTE.get(type_byte)
         if purpose is None:
             log.error("unrecognized RPC byte: byte=%d conn=%s", type_byte, _from(stream.peer))
             return
         if self._is_typed_authorized(stream.peer, purpose):
+            self._establish(connection)
             await self._dispatch(stream, purpose, connection)
 
     async def _dispatch(
-        self, stream: PushStream, purpose: Purpose, connection: _Connection
+        self, stream: PushStream, purpose: Purpose, connection: PortConnection
     ) -> None:
         handle = partial(self._hand_over, stream, purpose, connection)
         if purpose is Purpose.MEMBERSHIP:
@@ -285,7 +319,7 @@ class RpcListener:
             await self.admitted.serve(stream, purpose, handle)
 
     async def _hand_over(
-        self, stream: PushStream, purpose: Purpose, connection: _Connection
+        self, stream: PushStream, purpose: Purpose, connection: PortConnection
     ) -> None:
         handlers = self._handlers
         match purpose:
@@ -317,7 +351,7 @@ class RpcListener:
                 log.error("network areas are not served: conn=%s", _from(stream.peer))
 
     async def _on_main_loop(
-        self, handler: StreamHandler, stream: PushStream, connection: _Connection
+        self, handler: StreamHandler, stream: PushStream, connection: PortConnection
     ) -> None:
         """Runs `handler` on the main loop, after moving the connection there."""
         if self._home is None:
@@ -423,26 +457,6 @@ class RpcListener:
                 purpose.alpn, needed, ", ".join(peer.dns_names) or "none", _from(peer),
             )  # fmt: skip
         return allowed
-
-
-class _Connection:
-    """An accepted connection and its slot in the limiter, whose key may change."""
-
-    def __init__(self, tcp: TcpStream, limiter: ConnectionLimiter) -> None:
-        self.tcp = tcp
-        self._limiter = limiter
-        self.key = tcp.peer.address[0]
-
-    def become(self, key: str) -> bool:
-        """Moves the slot to `key`. Returns False, and keeps the old slot, if `key` has none free."""
-        if not self._limiter.acquire(key):
-            return False
-        self._limiter.release(self.key)
-        self.key = key
-        return True
-
-    def release(self) -> None:
-        self._limiter.release(self.key)
 
 
 @contextlib.asynccontextmanager
