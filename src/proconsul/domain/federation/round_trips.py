@@ -1,6 +1,7 @@
 """The round-trip times to distant datacenters, from which proxies derive their timeouts (ADR 50).
 
-They are rounded up to a few steps, because Envoy replaces a cluster when its timeout changes.
+They are rounded up to a few steps, because Envoy replaces a cluster when its timeout changes. A busy
+machine or a full link also delays responses, so a step follows only a change that lasts (ADR 80).
 """
 
 from __future__ import annotations
@@ -16,6 +17,11 @@ NEAR_MS = 150
 STEPS_MS = (250, 500, 1000, 2000)
 HYSTERESIS = 1.2
 """A step is lowered only if this multiple of the round-trip time fits the lower one."""
+HOLD_S = 1800.0
+"""For this long, all measurements must be on the other side of a step before it changes."""
+FAR_MS = 500
+FAR_HOLD_S = 90.0
+"""The same for a rise above `FAR_MS`, where the timeouts of the step 0 leave little margin."""
 
 
 class RoundTrips(GoStruct, frozen=True):
@@ -33,14 +39,34 @@ def step_ms(round_trip_ms: float) -> int:
     return next((step for step in STEPS_MS if round_trip_ms <= step), STEPS_MS[-1])
 
 
-def next_steps(previous: Mapping[str, int], measured_ms: Mapping[str, float]) -> dict[str, int]:
-    """Returns the new step of each measured datacenter, unless it is 0."""
-    steps = {}
-    for name, time_ms in sorted(measured_ms.items()):
-        kept = min(previous.get(name, 0), step_ms(time_ms * HYSTERESIS))
-        if step := max(step_ms(time_ms), kept):
-            steps[name] = step
-    return steps
+class StepFilter:
+    """Turns measurements into steps. Each step of each datacenter is debounced separately."""
+
+    def __init__(self) -> None:
+        self._steps: dict[str, int] = {}
+        self._crossed_at: dict[tuple[str, int, bool], float] = {}
+        """By datacenter, step and whether that is reached: since when all measurements have disagreed."""
+
+    def update(self, measured_ms: Mapping[str, float], now: float) -> dict[str, int]:
+        """Returns the step of each measured datacenter, unless it is 0. `now` is in monotonic seconds."""
+        earlier = self._crossed_at
+        self._crossed_at = {}
+        steps = {}
+        for name, time_ms in sorted(measured_ms.items()):
+            present = self._steps.get(name, 0)
+            wanted = max(step_ms(time_ms), min(present, step_ms(time_ms * HYSTERESIS)))
+            for step in STEPS_MS:
+                is_reached = step <= present
+                if is_reached != (step <= wanted):
+                    since = earlier.get((name, step, is_reached), now)
+                    if now - since >= (HOLD_S if is_reached or step <= FAR_MS else FAR_HOLD_S):
+                        is_reached = not is_reached
+                    else:
+                        self._crossed_at[name, step, is_reached] = since
+                if is_reached:
+                    steps[name] = step
+        self._steps = steps
+        return steps
 
 
 def slowest_route_ms(steps: Mapping[str, int], destination: str, next_hops: Iterable[str]) -> int:

@@ -7,7 +7,6 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.federation.round_trips import step_ms
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.destination import destination_subset
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
@@ -207,11 +206,6 @@ class Upstreams:
     def _is_other_branch(self, datacenter: str) -> bool:
         return datacenter in self._branches and datacenter != self._datacenter
 
-    def _round_trip_ms(self, target: chains.DiscoveryTarget) -> int:
-        """The ranking for `service-failover` has a time, too, which follows a change sooner."""
-        measured = links.sidecar_round_trip_ms(self._inputs, target.datacenter)
-        return max(measured, step_ms(target.round_trip_ms or 0))
-
     def _configured_mode(self, found: fetch.Instances) -> str:
         """Returns the gateway mode that config entries set for the result of a prepared query."""
         if found.datacenter == self._datacenter:
@@ -281,7 +275,7 @@ class Upstreams:
             gateways,
             is_routed_by_sni=True,
             aliases=aliases,
-            round_trip_ms=self._round_trip_ms(target),
+            round_trip_ms=links.sidecar_round_trip_ms(self._inputs, target.datacenter),
             has_local_endpoints=through == self._datacenter,
             is_remote=is_remote,
             branch_roots=branch_roots,

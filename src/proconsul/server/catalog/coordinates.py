@@ -12,7 +12,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.domain import options as o
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog.bounds import NAME_CHARS_MAX, too_long
-from proconsul.domain.federation.round_trips import RoundTrips, next_steps
+from proconsul.domain.federation.round_trips import RoundTrips, StepFilter
 from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
@@ -56,6 +56,7 @@ class Coordinates:
         self._discarded = 0
         self._scanner = Scanner(context)
         self._round_trips = RoundTrips()
+        self._steps = StepFilter()
         self._steps_expire_at = 0.0
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
@@ -115,7 +116,7 @@ class Coordinates:
             times_s = _round_trips_s(self._gossip) if self._gossip else {}
             measured = {name: 1000 * statistics.median(times) for name, times in times_s.items()}
             self._round_trips = RoundTrips(
-                steps_ms=next_steps(self._round_trips.steps_ms or {}, measured),
+                steps_ms=self._steps.update(measured, now),
                 measured_ms={
                     name: round(min(ms, MEASURED_MS_MAX)) for name, ms in measured.items()
                 },

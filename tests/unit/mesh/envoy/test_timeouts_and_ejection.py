@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from itertools import product
+from itertools import pairwise, product
 
 from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection
 
-from proconsul.domain.federation.round_trips import next_steps, slowest_route_ms, step_ms
+from proconsul.domain.federation.round_trips import StepFilter, slowest_route_ms, step_ms
 from proconsul.mesh.envoy import clusters, listeners, routes, timeouts
 from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_detection
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
@@ -35,13 +35,27 @@ def test_an_unmeasured_link_may_take_800_ms() -> None:
     assert timeouts.check_timeout_s(0, is_binding=True) > 2 * 0.8
 
 
-def test_a_step_rises_immediately_and_falls_with_hysteresis() -> None:
-    steps: dict[str, int] = {}
-    seen = []
-    for time_ms in (20, 510, 490, 510, 300, 140, 90, 1e9):
-        steps = next_steps(steps, {"dc2": time_ms})
-        seen.append(steps.get("dc2", 0))
-    assert seen == [0, 1000, 1000, 1000, 500, 250, 0, 2000]
+def _step_changes(*phases: tuple[int, float]) -> dict[int, int]:
+    """Takes seconds with their round trip in ms, and returns each new step by its second."""
+    steps = StepFilter()
+    times_ms = (time_ms for seconds, time_ms in phases for _ in range(seconds // 10))
+    seen = [steps.update({"dc2": ms}, 10 * at).get("dc2", 0) for at, ms in enumerate(times_ms)]
+    return {10 * at: new for at, (old, new) in enumerate(pairwise([0, *seen])) if new != old}
+
+
+def test_neither_starved_minutes_nor_a_full_link_change_a_step() -> None:
+    assert not _step_changes(*[(80, 6000), (10, 20)] * 30)
+    assert not _step_changes(*[(1700, 280), (10, 80)] * 3)
+
+
+def test_a_step_follows_a_lasting_change_and_falls_with_hysteresis() -> None:
+    assert _step_changes((2000, 300)) == {1800: 500}
+    assert _step_changes((100, 600), (2000, 490), (2000, 20)) == {90: 1000, 3900: 0}
+    assert _step_changes((1500, 300), (100, 600), (2000, 20)) == {1590: 1000, 3400: 0}
+
+
+def test_recurring_overload_changes_a_step_only_once() -> None:
+    assert _step_changes(*[(300, 1e9), (600, 20)] * 10) == {90: 2000}
 
 
 def test_ejection_leaves_a_healthy_endpoint_and_counts_5xx_only_as_consul_does() -> None:
