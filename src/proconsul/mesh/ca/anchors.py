@@ -11,7 +11,9 @@ from msgspec.structs import replace
 
 from proconsul.domain.federation import ended_grants, exclusions
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import (
     FEDERATION_ANCHORS,
@@ -131,7 +133,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         ((row.machine, row.marker) for row in ended_grants.ended_grants(record, withdrawals)),
     )
     removed = _removed_holders(record, here)
-    excluded = removed.union(map(roles.holder, roles.branches - {here}))
+    excluded = removed.union(map(roles.holder, _former_members(record) - {here}))
 
     def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
         markers = of_revoked[name] + sorted(of_ended[name])
@@ -176,6 +178,23 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         ),
     )
     return _with_copy(found, sources.copied) if sources.copied else found
+
+
+def _former_members(record: Membership) -> set[str]:
+    """Returns the branches that may have had an intermediate of the federation.
+
+    Excluding those that were founded as branches would change every proxy at each join. A datacenter that
+    was invited in both roles during a split has no cutoff, but has unmarked or pruned machines.
+    """
+    roles = record.roles
+    pruned = {(row.datacenter, row.incarnation) for row in record.tombstones.values()}
+    return {
+        name
+        for name in roles.branches
+        if roles.holder(name) in (roles.cutoffs or ())
+        or (name, roles.incarnation(name)) in pruned
+        or not all(row.branch for row in lookup(record.machines, by_datacenter, name))
+    }
 
 
 def _latest_markers(

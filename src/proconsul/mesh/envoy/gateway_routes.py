@@ -27,7 +27,7 @@ from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
 from proconsul.mesh.envoy import clusters, link_checks, listeners, relays
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
-from proconsul.mesh.envoy.leases import Leases, set_leases
+from proconsul.mesh.envoy.leases import Leases, lease_name, set_leases
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
@@ -66,6 +66,8 @@ class GatewayRoute:
     """If it is set, it replaces `detours`, none of which is a direct link."""
     connections_max: int = clusters.CONNECTIONS_MAX
     """The circuit breaker of a route for servers."""
+    replaces: tuple[str, ...] = ()
+    """The clusters of the routes that this one covers. Their open connections stay."""
 
     @property
     def is_public(self) -> bool:
@@ -175,8 +177,7 @@ def route_listeners(
     # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
     # prefers this chain if the client offers any of its protocols.
     names = [local_names, *exported[1], *(name for route in routes for name in route.server_names)]
-    refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
-    chains.append(sni_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
+    chains.append(refusal_chain("local-protocols", names, LOCAL_PROTOCOLS))
     if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
         proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
         name = f"remote-banners-{len(remote)}"  # or each new datacenter would leave a retired chain
@@ -202,11 +203,23 @@ def _route_chains(route: GatewayRoute) -> Iterable[bytes]:
     filters = [forward(route, route.cluster)]
     if route.is_remote:
         filters = guarded(SERVER_CALLERS if route.for_servers else PROXY_CALLERS, *filters)
-    yield sni_chain(route.cluster, route.server_names, *filters)
+    chain = sni_chain(route.cluster, route.server_names, *filters)
+    if route.replaces:
+        shared = listener_components_pb2.FilterChain.FromString(chain)
+        renewed = map(lease_name, route.replaces)
+        set_leases(shared, Leases({lease_name(route.cluster): 0}, dict.fromkeys(renewed, 0)))
+        chain = encode(shared)
+    yield chain
     if route.for_servers and route.check_name:
         name = f"{ROUTE_NODE}.{route.cluster}"
         names = [name, f"{BANNER_NODE}.{route.cluster}"]
         yield sni_chain(name, names, *guarded(SERVER_CALLERS, forward_check(route.cluster)))
+
+
+def refusal_chain(name: str, server_names: Sequence[str], protocols: Sequence[str] = ()) -> bytes:
+    """Returns an encoded filter chain that closes the connections for these names."""
+    refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
+    return sni_chain(name, server_names, refusal, protocols=protocols)
 
 
 def _admission_chains() -> Iterable[bytes]:

@@ -30,6 +30,7 @@ from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
     add_source_filters,
     checked_priority,
+    refusal_chain,
     route_clusters,
     route_listeners,
 )
@@ -56,6 +57,8 @@ SERVER_CONNECTIONS_MAX = 6144
 It exceeds the unfinished handshakes that a server keeps, because Envoy cannot evict. Five such routes, and
 the one to any server, cannot use up the connections of the gateway.
 """
+SIBLINGS = "~branches"
+"""Takes the place of the datacenter in the names of the clusters that lead to all other branches."""
 _NOBODY = Sources()
 
 
@@ -79,6 +82,8 @@ class RemoteDatacenter:
     is_checked: bool = False
     """True if checks choose among its gateways even without a detour, since a frozen one accepts TCP."""
     is_branch: bool = False
+    is_sibling: bool = False
+    """True if both it and our datacenter are branches. All such datacenters share their routes."""
     tunnelled: tuple[TunnelledGateway, ...] = ()
     """The gateways of an outbound-only datacenter. It has no `gateways`."""
     accepts_our_tunnels: bool = False
@@ -189,7 +194,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         local_names,
         banner,
         exported,
-        [*to_peers, *planner.entrances],
+        [*to_peers, *planner.entrances, *_own_name_refusals(snapshot)],
         snapshot.cutoffs,
     )
     if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
@@ -254,28 +259,9 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
     own = snapshot.datacenter.lower()
     by_name = {row.name: row for row in snapshot.datacenters}
     for datacenter in sorted(snapshot.datacenters):
-        if datacenter.name.lower() == own:
-            continue
-        suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
-        hops = [by_name[name] for name in datacenter.next_hops if name in by_name]
-        timeout_s = _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=False)
-        route = GatewayRoute(
-            suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False
-        )
-        if datacenter.is_checked:
-            check = server_sni(datacenter.name, snapshot.domain, f"services.{BANNER_NODE}")
-            route = replace(route, direct_check_name=check)
-        yield _with_relays(route, datacenter, hops, snapshot)
-        if snapshot.wan_federation:
-            servers = server_sni(datacenter.name, snapshot.domain)
-            route = GatewayRoute(
-                servers,
-                (f"*.{servers}", servers),
-                datacenter.server_gateways,
-                _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=True),
-                has_banners=snapshot.banner is not None,
-            )
-            yield _with_relays(route, datacenter, hops, snapshot)
+        if datacenter.name.lower() != own and not datacenter.is_sibling:
+            yield from _remote_routes(datacenter, by_name, snapshot)
+    yield from _sibling_routes(by_name, snapshot)
     if snapshot.stream_servers is not None:
         name = stream_name(own, snapshot.trust_domain).lower()
         yield GatewayRoute(
@@ -294,6 +280,60 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
                 clusters.SERVER_CONNECT_TIMEOUT_S,
                 connections_max=SERVER_CONNECTIONS_MAX,
             )
+
+
+def _remote_routes(
+    datacenter: RemoteDatacenter,
+    by_name: Mapping[str, RemoteDatacenter],
+    snapshot: MeshGatewaySnapshot,
+) -> Iterable[GatewayRoute]:
+    suffix = datacenter_sni(datacenter.name, snapshot.trust_domain)
+    hops = [by_name[name] for name in datacenter.next_hops if name in by_name]
+    timeout_s = _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=False)
+    route = GatewayRoute(
+        suffix, (f"*.{suffix}",), datacenter.gateways, timeout_s, for_servers=False
+    )
+    if datacenter.is_checked:
+        check = server_sni(datacenter.name, snapshot.domain, f"services.{BANNER_NODE}")
+        route = replace(route, direct_check_name=check)
+    yield _with_relays(route, datacenter, hops, snapshot)
+    if snapshot.wan_federation:
+        servers = server_sni(datacenter.name, snapshot.domain)
+        route = GatewayRoute(
+            servers,
+            (f"*.{servers}", servers),
+            datacenter.server_gateways,
+            _connect_timeout_s(snapshot, datacenter.round_trip_ms, for_servers=True),
+            has_banners=snapshot.banner is not None,
+        )
+        yield _with_relays(route, datacenter, hops, snapshot)
+
+
+def _sibling_routes(
+    by_name: Mapping[str, RemoteDatacenter], snapshot: MeshGatewaySnapshot
+) -> Iterable[GatewayRoute]:
+    """Yields a branch's default routes to the relays, which stay the same when another joins (ADR 80)."""
+    if not (names := sorted(name for name, row in by_name.items() if row.is_sibling)):
+        return
+    relays = by_name[names[0]].next_hops
+    slowest_ms = max((by_name[name].round_trip_ms for name in relays if name in by_name), default=0)
+    siblings = RemoteDatacenter(SIBLINGS, (), (), next_hops=relays, round_trip_ms=slowest_ms)
+    for route in _remote_routes(siblings, by_name, snapshot):
+        yield replace(
+            route,
+            server_names=("*" + route.cluster.partition(SIBLINGS)[2],),
+            replaces=tuple(route.cluster.replace(SIBLINGS, name) for name in names),
+            check_name="",
+            has_banners=False,
+        )
+
+
+def _own_name_refusals(snapshot: MeshGatewaySnapshot) -> Iterable[bytes]:
+    """Keeps unknown names of our datacenter off the default routes, since a relay would send them back."""
+    if any(row.is_sibling for row in snapshot.datacenters):
+        servers = server_sni(snapshot.datacenter, snapshot.domain)
+        services = datacenter_sni(snapshot.datacenter, snapshot.trust_domain)
+        yield refusal_chain("own-names", [f"*.{servers}", f"*.{services}"])
 
 
 def _connect_timeout_s(

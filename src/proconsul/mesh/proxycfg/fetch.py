@@ -411,6 +411,7 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
     if query.value:
         await asyncio.sleep(len(query.value) * BATCH_S_PER_DATACENTER)
     response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
+    branches = frozenset(response.branches or ())
     found = {}
     for name, nodes in sorted((response.datacenter_nodes or {}).items()):
         if name != query.datacenter:
@@ -427,7 +428,8 @@ async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
                 next_hops=hops,
                 has_transit=bool(hops and response.is_relay),
                 is_checked=name in (response.checked or ()),
-                is_branch=name in (response.branches or ()),
+                is_branch=name in branches,
+                is_sibling=name in branches and query.datacenter in branches,
                 tunnelled=tunnelled_gateways(name, nodes or ()) if is_outbound_only else (),
                 accepts_our_tunnels=name in (response.tunnels_to or ()),
             )

@@ -160,7 +160,9 @@ def test_a_branch_prunes_only_its_own_rows(claimed: str) -> None:
     after = _reported(record, _batch(claimed, "k1", "e1", "k2", "e2", "k3", token.id))
     assert replace(after, tombstones={}) == record
     assert after.members() == [SERVER]
-    assert _anchors(after) == _anchors(record)
+    holders = ("shop.0",) if claimed == "shop" else ()
+    only_itself = replace(_anchors(record).federation, excluded_holders=holders)
+    assert _anchors(after) == replace(_anchors(record), federation=only_itself)
     assert after.is_active(TILL) == (claimed != "shop")
     successor = replace(TILL, incarnation=1)
     assert after.merged(Membership.of(Roles(removals={"shop": 2}), successor)).members("shop")

@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership_rows import ListedMachine, Revocatio
 from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import URI_PREFIX
+from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.mesh.ca.anchors import (
     AnchorSet,
@@ -97,6 +98,18 @@ def test_an_expelled_holder_is_refused_everywhere_but_at_home(roles: Roles) -> N
     assert passes(forged, anchors(roles, here="dc2"))
     for holder in ("dc2.1", "dc3.0", ""):
         assert passes(ROOT.intermediate(holder).leaf("payments"), anchors(roles))
+
+
+def test_only_a_branch_without_any_trace_of_a_full_member_leaves_the_roots_unchanged() -> None:
+    founded = Roles().with_branch("dc2"), replace(MACHINE, branch=True)
+    assert local_bundle(anchors(*founded)) == ROOT.pem
+    forged = ROOT.intermediate("dc2.0").leaf("payments")
+    for trace in (
+        Roles().with_cutoff("dc2", cuts=False),
+        replace(MACHINE, node="earlier"),
+        TombstoneBatch("dc2", 0, ()),
+    ):
+        assert not passes(forged, anchors(*founded, trace))
 
 
 def test_an_undone_removal_admits_the_intermediate_that_consul_would_keep() -> None:
@@ -188,7 +201,7 @@ def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:
     found = anchors(roles, published, *REVOKED)
     assert passes(OTHER.leaf("web"), found, "dc2")
     assert not passes(OTHER.leaf("web", exclusions.marker_of(MACHINE)), found, "dc2")
-    assert found.federation == anchors(roles).federation
+    assert found.federation == anchors(roles, MACHINE).federation
     assert found.cutoffs == Cutoffs(branches={"dc2": 1, "dc3": 0}, tunnels={"dc2": 0, "dc3": 0})
     assert not any(reported_by(Membership(roles), "dc3", Membership.of(published), is_primary=True))
     successor = replace(roles, removals={"dc2": 2}).with_branch("dc2")
