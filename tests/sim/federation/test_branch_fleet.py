@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from typing import Any
+
 import pytest
 
+from proconsul.enrolment.agent_ca.rotation import GRACE_S
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET
 from proconsul.mesh.xds.retirement import next_listener
+from proconsul.rpc.client.connection import RpcClientStream
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.record_costs import running_agent
 from tests.support.simulation.services import AddedService
 
 pytestmark = pytest.mark.slow
@@ -53,3 +59,50 @@ def test_a_join_changes_no_envoy_of_a_branch_that_can_still_call_the_new_one(
     s1.run("intention create dc:dc3/scanner stock")
     federation.until(lambda: scanner.calls(stock))
     assert u1.dig("stock.service.dc4.consul") == [v1.address]
+
+
+@pytest.fixture
+def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
+    """Counts the calls to other servers, by the calling machine and the method."""
+    counts = Counter[tuple[str, str]]()
+    call = RpcClientStream.call
+
+    def counting(stream: RpcClientStream, method: str, *more: Any, **options: Any) -> Any:
+        counts[running_agent(), method] += 1
+        return call(stream, method, *more, **options)
+
+    monkeypatch.setattr(RpcClientStream, "call", counting)
+    return counts
+
+
+@starts_from(two_branches)
+def test_a_join_reaches_another_branch_as_one_change_and_a_removal_without_delay(
+    calls: Counter[tuple[str, str]], federation: Federation
+) -> None:
+    membership = federation["u1"].agent.core.server.context.membership
+    received = membership.received_changes
+    calls.clear()
+    federation.add_outbound_only("dc4", "-branch -service till", v1="server,gateway")
+    federation.sleep(12)
+    assert membership.current.members("dc4", "v1")
+    assert membership.received_changes - received <= 2  # the roles, and the other rows
+    assert calls["u1", "ConnectCA.Anchors"] == 1
+    assert calls["u1", "FederationState.List"] == calls["u1", "Federation.Roles"] == 0
+
+    federation.invite("dc5", "-branch")
+    hub = federation["s1"].agent.core.server.context.membership
+    federation["s1"].wait(hub.commit(hub.roles.with_removal("dc4", removed=True)), unit="agent")
+    federation.sleep(0.5)
+    assert "dc4" in membership.roles.removed
+
+
+@starts_from(two_branches)
+def test_a_rotation_that_waits_for_one_branch_stops_asking_the_others(
+    calls: Counter[tuple[str, str]], federation: Federation
+) -> None:
+    federation.add("dc2", "c2", "client").pause()
+    started = federation.now
+    federation["s1"].run("tls ca rotate")
+    seconds = federation.now - started
+    assert seconds > GRACE_S
+    assert GRACE_S / 2 < calls["s1", "AgentCA.Progress"] < 2 * seconds

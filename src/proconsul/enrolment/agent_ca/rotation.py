@@ -49,6 +49,8 @@ class Rotation:
         self._follower = follower
         self._grace: tuple[tuple[int, ...], float] = (), 0.0
         """The `Trust.progress` at which only such sites were awaited, and the loop's time when that ends."""
+        self._branch_reports: dict[str, tuple[Progress, float]] = {}
+        """The last report of each branch, with the loop's time of its arrival."""
 
     def _trust(self) -> Trust:
         state = ca_state(self._context)
@@ -159,12 +161,17 @@ class Rotation:
         """Returns the report of each datacenter, or the reason why it gave none."""
 
         async def query(datacenter: str) -> Progress | Refusal:
+            if recent := self._reusable_report(trust, datacenter):
+                return recent
             try:
                 async with asyncio.timeout(PROGRESS_S):
                     request = DCSpecificRequest(datacenter=datacenter)
-                    return await self._context.call(methods.AGENT_CA_PROGRESS, request)
+                    report = await self._context.call(methods.AGENT_CA_PROGRESS, request)
             except (ProconsulError, TimeoutError) as error:
                 return Refusal(str(error) or "timeout")
+            if self._context.membership.roles.is_branch(datacenter):
+                self._branch_reports[datacenter] = report, asyncio.get_running_loop().time()
+            return report
 
         # Gossip forgets a dead datacenter after a while, but only the operator may leave it behind.
         record = self._context.membership.current
@@ -175,6 +182,20 @@ class Rotation:
         known |= set(filter(record.datacenter, record.datacenters))
         names = sorted(known - record.roles.removed - ignored)
         return dict(zip(names, await run_concurrently("progress", map(query, names)), strict=True))
+
+    def _reusable_report(self, trust: Trust, datacenter: str) -> Progress | None:
+        """A running rotation asks a branch once in `POLL_S`, and only until it has confirmed the step."""
+        report, received_at = self._branch_reports.get(datacenter, (None, 0.0))
+        if (
+            report is None
+            or trust.phase is Phase.STABLE
+            or not self._context.membership.roles.is_branch(datacenter)
+            or not _can_sign(trust, report)
+            or report.trust.step != trust.step
+        ):
+            return None
+        is_recent = asyncio.get_running_loop().time() < received_at + POLL_S
+        return report if is_recent or not report.waiting else None
 
 
 def _without_signers(trust: Trust, datacenters: frozenset[str]) -> Trust:

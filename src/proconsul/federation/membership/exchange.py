@@ -15,6 +15,7 @@ from functools import partial
 
 from proconsul.cluster.router import Router
 from proconsul.domain.federation.membership import Membership
+from proconsul.federation.membership.branch_news import introduced_branches
 from proconsul.federation.membership.connection import GREETING_S, ExchangeConnection
 from proconsul.federation.membership.gate import ExchangeGate
 from proconsul.federation.membership.link import RETRY_S_MAX, PartnerLink
@@ -38,6 +39,8 @@ UNMANAGED_INTERVAL_S = 300.0
 """Without the managed CA there are no revocations, so a restored partner can wait longer."""
 BATCH_S = 0.2
 """An enrolment takes several entries of the log, which should travel together."""
+BRANCH_BATCH_S = 10.0
+"""The rows that introduce a branch reach the other branches together, after this time."""
 OFFLINE_RETRY_S_MAX = 300.0
 """A site that is often offline calls us when it returns."""
 PARTNERS_S = 2.0
@@ -99,14 +102,17 @@ class MembershipExchange:
                 received = membership.received_changes
                 self._update_links(scope, tasks)
                 await membership.next_change(record, PARTNERS_S)
-                if is_urgent(record, membership.current):
+                if membership.current is record:
+                    continue
+                introduced = introduced_branches(record, membership.current)
+                if introduced is None and is_urgent(record, membership.current):
                     self._close_refused()
-                if membership.current is not record:
-                    self._push(
-                        record,
-                        is_logged=logged != membership.logged_changes,
-                        is_received=received != membership.received_changes,
-                    )
+                self._push(
+                    record,
+                    introduced,
+                    is_logged=logged != membership.logged_changes,
+                    is_received=received != membership.received_changes,
+                )
             await asyncio.Future()
 
     async def spread(self) -> dict[str, Refusal | None]:
@@ -198,18 +204,28 @@ class MembershipExchange:
         is_primary = datacenter == self._context.config.identity.primary_datacenter
         return is_declared and not is_primary and not self._was_heard(datacenter)
 
-    def _push(self, before: Membership, *, is_logged: bool, is_received: bool) -> None:
-        """Passes on the changes since `before`, which are from our log, from other servers, or both."""
+    def _push(
+        self, before: Membership, introduced: set[str] | None, *, is_logged: bool, is_received: bool
+    ) -> None:
+        """Passes on the changes since `before`, which are from our log, from other servers, or both.
+
+        If they only introduce some branches, the other branches get them later.
+        """
         context = self._context
         record = self._membership.current
         is_flooded = is_urgent(before, record)
         crosses_wan = is_flooded or is_logged or context.config.identity.is_primary
         has_new_routes = record.roles != before.roles
+        unconcerned = frozenset() if introduced is None else record.roles.branches - introduced
         if is_logged and context.is_leader:
             self._selection.note_own_change()
         for to, link in self._links.items():
             name = to.datacenter
             is_local = name == context.datacenter
+            if name in unconcerned and not is_local:
+                if crosses_wan:
+                    link.push(BRANCH_BATCH_S)
+                continue
             if (is_local and is_received) or (not is_local and crosses_wan):
                 link.push(0 if is_flooded else BATCH_S)
             if has_new_routes or record.datacenters.get(name) != before.datacenters.get(name):

@@ -54,8 +54,9 @@ class PartnerLink:
 
     def push(self, delay_s: float) -> None:
         """Sends all changes within `delay_s`. A partner that is down gets them at the next retry."""
-        if not self.is_failing or self._due_at == math.inf:  # The retry in flight may succeed.
-            self._push_at = min(self._push_at, self._clock() + delay_s)
+        may_succeed = not self.is_failing or self._due_at == math.inf  # A retry is in flight.
+        if may_succeed and (push_at := self._clock() + delay_s) < self._push_at:
+            self._push_at = push_at
             self._rescheduled.fire()
 
     def retry(self) -> None:

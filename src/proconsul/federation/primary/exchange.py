@@ -117,6 +117,7 @@ class RoleExchange:
             if advertised == self._membership.roles:
                 await self._membership.next_change(record)
                 continue
+            is_promotion = advertised.latest != self._membership.roles.latest
             advertised = self._membership.roles
             # Each new tag makes all servers verify this one, and the record reaches spokes anyway.
             wan = None if self._context.distant else gossip.wan
@@ -126,10 +127,12 @@ class RoleExchange:
                 self._identity.is_primary or self._identity.datacenter == advertised.latest.previous
             )
             if is_party and self._context.is_leader:
-                _ = self._context.spawn("roles-notification", self._notify_all())
+                # The membership exchange brings all other changes to branches.
+                skipped = frozenset() if is_promotion else advertised.branches
+                _ = self._context.spawn("roles-notification", self._notify_all(skipped))
 
-    async def _notify_all(self) -> None:
-        """Asks all servers to fetch our roles. Gossip does the same, but takes seconds."""
+    async def _notify_all(self, skipped: frozenset[str]) -> None:
+        """Asks the servers outside `skipped` to fetch our roles. Gossip does the same, but takes seconds."""
         router = self._network.router
         request = RolesRequest(self._identity.datacenter, self._identity.node_name)
 
@@ -137,7 +140,8 @@ class RoleExchange:
             with suppress(ProconsulError, TimeoutError):
                 await self.call(server, methods.FEDERATION_ROLES, request)
 
-        servers = (server for name in router.datacenters() for server in router.servers(name))
+        names = (name for name in router.datacenters() if name not in skipped)
+        servers = (server for name in names for server in router.servers(name))
         await run_concurrently(
             "notify", (notify(s.destination) for s in servers if s.has(Capability.ROLE_EXCHANGE))
         )

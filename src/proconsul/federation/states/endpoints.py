@@ -82,7 +82,8 @@ class FederationStateEndpoints:
                 ]
             return f.IndexedFederationStates(states=[*states])
 
-        return await read(self._context, request, self._context.store.federation.all, respond)
+        query = self._context.store.federation.all
+        return await read(self._context, request, query, respond, until_changed=bool(call.branch))
 
     async def list_mesh_gateways(
         self, request: o.DCSpecificRequest, call: Call

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from proconsul.domain.federation import ended_grants, exclusions
@@ -96,6 +96,8 @@ class AnchorView:
             anchors = anchors_of(self._sources(record, *roots.value))
             if anchors != self._anchors or watch.generation != self._generation:
                 self._index = max(index, self._index + 1)
+                self._waiting.fire({_ANCHORS})
+            if watch.generation != self._generation:
                 self._waiting.fire_all()
             self._anchors = anchors
             self._generation = watch.generation
@@ -178,6 +180,16 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         ),
     )
     return _with_copy(found, sources.copied) if sources.copied else found
+
+
+def without_invited(anchors: MeshAnchors) -> MeshAnchors:
+    """Returns the copy for a branch, which an invitation does not change. Absent entries count as empty."""
+    counts = {name: count for name, count in anchors.cutoffs.branches.items() if count}
+    return replace(
+        anchors,
+        branches={name: own for name, own in anchors.branches.items() if own.anchors},
+        cutoffs=replace(anchors.cutoffs, branches=counts, tunnels=UNSET),
+    )
 
 
 def _former_members(record: Membership) -> set[str]:
