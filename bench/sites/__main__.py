@@ -17,9 +17,7 @@ import traceback
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from bench.sites.figure import Figure
-
-_VERDICTS = {True: "yes", False: "**no**", None: ""}
+from bench.sites.figure import Figure, print_table
 
 
 def _topics() -> list[str]:
@@ -35,9 +33,10 @@ def _figures(topic: str) -> list[Figure]:
         return [Figure(topic, f"failed with {type(error).__name__}", met=False)]
 
 
-def _print_row(*cells: str) -> None:
-    sys.stdout.write(f"| {' | '.join(cells)} |\n")
-    sys.stdout.flush()
+def _in_own_process(topic: str) -> list[Figure]:
+    # The fork server, which is the default since Python 3.14, does not import a package's __main__.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process:
+        return process.submit(_figures, topic).result()
 
 
 def main() -> int:
@@ -49,16 +48,7 @@ def main() -> int:
     topics = parser.parse_args().topic or known
     if unknown := sorted(set(topics) - set(known)):
         parser.error(f"there is no topic {unknown[0]}; choose from {', '.join(known)}")
-    _print_row("Work", "Measured", "Goal", "Met")
-    _print_row(*["---"] * 4)
-    missed = False
-    for topic in topics:
-        # The fork server, which is the default since Python 3.14, does not import a package's __main__.
-        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process:
-            for figure in process.submit(_figures, topic).result():
-                _print_row(figure.work, figure.measured, figure.goal, _VERDICTS[figure.met])
-                missed |= figure.met is False
-    return int(missed)
+    return print_table((row for topic in topics for row in _in_own_process(topic)), sys.stdout)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,15 @@ from tests.support import peers
 BOTH = "server,gateway"
 ROUTER_ADDRESS = "192.168.1.1"
 SITE_ADDRESS = "192.168.1.2"
+TILL = """python3 -S -c '
+import contextlib, socket, sys
+listener = socket.create_server(("127.0.0.1", 8080))
+while True:
+    with listener.accept()[0] as caller, contextlib.suppress(OSError):
+        caller.send(f"{sys.argv[1]}\\n".encode())
+        caller.recv(1)
+'"""
+"""An application that greets each caller with its argument."""
 # A packet of a forgotten connection is dropped in both directions, so neither end gets a reset.
 _ROUTER_RULES = """*nat
 -A POSTROUTING -o lan -j MASQUERADE --random

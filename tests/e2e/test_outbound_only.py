@@ -10,20 +10,12 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.e2e_support import QUIET_MACHINE
-from tests.e2e.nat_sites import NatSite, nat_sites
+from tests.e2e.nat_sites import TILL, NatSite, nat_sites
 from tests.e2e.setup_federation import Node
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
 REPAIR_S = 15.0
-TILL = """python3 -S -c '
-import contextlib, socket, sys
-listener = socket.create_server(("127.0.0.1", 8080))
-while True:
-    with listener.accept()[0] as caller, contextlib.suppress(OSError):
-        caller.send(f"{sys.argv[1]}\\n".encode())
-        caller.recv(1)
-'"""
 PORTS = {"shop1": 5001, "shop2": 5002}
 """The local port of each branch's service at its callers."""
 WRITE = "curl -fsS -m 2 -X PUT -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500/v1/kv/a?dc="
