@@ -199,6 +199,15 @@ def test_a_lock_overwrites_no_data(client: Client, name: str) -> None:
     assert client.kv.text(name) == "data"
 
 
+@pytest.mark.parametrize("wait_s", [0, 30])
+def test_data_that_replaced_a_held_lock_outlasts_it(client: Client, name: str, wait_s: int) -> None:
+    with suppress(LockLostError), client.leadership(name, "a") as held:
+        client.kv.put(name, "data")
+        held.lost.wait(wait_s)
+    assert held.lost.is_set()
+    assert client.kv.text(name) == "data"
+
+
 def test_one_candidate_leads_at_a_time(client: Client, name: str) -> None:
     tokens = []
 

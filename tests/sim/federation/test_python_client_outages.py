@@ -188,3 +188,18 @@ def test_a_recipe_outlasts_the_fault_and_leaves_nothing_behind(
     # The list of a semaphore stays if its last holder cannot reach the agent.
     allowed = {f"{app.name}/.lock" for app in apps if recipe == "semaphore"}
     assert set(s1.get("/v1/kv/?keys")) - allowed == {"watched"}
+
+
+@starts_from(server_and_client)
+def test_the_end_of_a_lock_deletes_no_data_that_replaced_its_key(federation: Federation) -> None:
+    async def overwrite(key: str, work_s: float) -> str | None:
+        client = AsyncClient("127.0.0.1:8500", token=federation.token, keep_alive=False)
+        with suppress(LockLostError):
+            async with client.leadership(key, "a"):
+                await client.kv.put(key, "data")
+                await asyncio.sleep(work_s)
+        return await client.kv.text(key)
+
+    tasks = [federation["c1"].spawn(overwrite(f"k{work_s}", work_s)) for work_s in (0, 5)]
+    federation.until(lambda: all(task.done() for task in tasks))
+    assert [task.result() for task in tasks] == ["data", "data"]

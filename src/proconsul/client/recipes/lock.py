@@ -14,9 +14,14 @@ from contextlib import suppress
 from typing import TypedDict
 
 from proconsul.client.api import calls
-from proconsul.client.errors import ApiError, LockLostError, LockTimeoutError
+from proconsul.client.errors import ApiError, LockConflictError, LockLostError, LockTimeoutError
 from proconsul.client.recipes.lease import SessionLease
-from proconsul.client.recipes.lock_layouts import LockLayout, delete_if_unused, modify_index
+from proconsul.client.recipes.lock_layouts import (
+    LockLayout,
+    delete_if_unused,
+    detach_data,
+    modify_index,
+)
 from proconsul.client.recipes.routine import (
     Routine,
     is_temporary,
@@ -219,11 +224,20 @@ class Contender:
                 failures = 0
                 if held.session not in self._layout.holders(entries):
                     held.report_loss(_TAKEN)
+            except LockConflictError as error:
+                yield from self._keep_data()
+                held.report_loss(str(error))
             except ApiError as error:
                 failures += 1
                 if failures > self._monitor_retries or not is_temporary(error):
                     held.report_loss(str(error))
                 yield RETRY_S
+
+    def _keep_data(self) -> Routine[None]:
+        try:
+            yield from detach_data(self._layout, self._lease.id)
+        except ApiError as error:
+            warn(f"keep the data in {self._layout.key}", error)
 
     def release(self) -> Routine[None]:
         """Frees the lock and destroys the session. If that fails, both expire later."""
@@ -238,6 +252,10 @@ class Contender:
                 was_ours = yield from self._layout.release(self._lease.id)
                 if held is not None and not was_ours:
                     held.report_loss(_TAKEN)
+        except LockConflictError as error:
+            yield from self._keep_data()
+            if held is not None:
+                held.report_loss(str(error))
         except ApiError as error:
             if held is not None:
                 warn(f"release {held.key}", error)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from typing import TYPE_CHECKING
 
@@ -117,6 +118,27 @@ def layout_below(prefix: str, limit: int, value: bytes | str = b"") -> LockLayou
 def modify_index(key: str, entries: list[KVPair]) -> int:
     """Returns the index of the last write to the key, or 0 if it does not exist."""
     return next((entry.modify_index for entry in entries if entry.key == key), 0)
+
+
+def detach_data(layout: LockLayout, session: str) -> Routine[None]:
+    """Unlocks a key that somebody has overwritten with data, so that it outlasts the session."""
+    index = 0
+    while True:
+        entry = yield from result_of(calls.kv.get(layout.key, consistent=True))
+        if entry is None or entry.session != session or entry.flags == LOCK_FLAG:
+            return
+        if entry.modify_index == index:
+            raise LockConflictError(f"{entry.key} was overwritten, and cannot be unlocked")
+        index = entry.modify_index
+        check = {"Verb": "check-index", "Key": entry.key, "Index": index}
+        unlock = {
+            "Verb": "unlock",
+            "Key": entry.key,
+            "Session": session,
+            "Flags": entry.flags,
+            "Value": base64.b64encode(entry.value or b"").decode(),
+        }
+        yield calls.txn.apply([{"KV": check}, {"KV": unlock}])
 
 
 def delete_if_unused(layout: LockLayout) -> Routine[bool]:
