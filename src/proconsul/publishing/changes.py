@@ -80,6 +80,10 @@ class StoredEntries:
         """Returns True if a caller that no intention names may connect to the service."""
         return self._primary.intention.check(source="any_other", destination=service).allowed
 
+    def lets_edge_call_all(self) -> bool:
+        """Returns True if the edge may connect to a service that no intention names."""
+        return self._primary.intention.check(source=EDGE_SERVICE, destination="any_other").allowed
+
 
 def _decode(body: View) -> kinds.ConfigEntry:
     entry = from_map({key: value for key, value in body.items() if key != "Status"})
@@ -197,6 +201,23 @@ class IntentionChange(NamedTuple):
             )
 
 
+class DefaultDenial:
+    """Denies the edge's calls to all services whose own intentions do not admit them."""
+
+    def describe(self) -> str:
+        return f"Create the intention {EDGE_SERVICE} => * (deny)"
+
+    def body(self) -> object:
+        return None
+
+    def apply(self, primary: Client) -> None:
+        """Raises `CommandError`."""
+        with error_prefix(f"Cannot create the intention {EDGE_SERVICE} => *"):
+            primary.intention.put(
+                source=EDGE_SERVICE, destination=kinds.WILDCARD, description=AUTHOR, action="deny"
+            )
+
+
 def _permissions(admitted: Sequence[PathSet]) -> list[IntentionPermission]:
     """The final denial is needed where the default policy allows."""
     rules = [*(("allow", paths) for paths in admitted), ("deny", ALL_PATHS)]
@@ -227,7 +248,7 @@ def _paths_of(intention: Intention) -> tuple[PathSet, ...] | None:
     return paths if paths and _permissions(paths) == intention.permissions else None
 
 
-PlannedWrite: TypeAlias = EntryChange | IntentionChange
+PlannedWrite: TypeAlias = EntryChange | IntentionChange | DefaultDenial
 
 
 def put(stored: StoredEntries, entry: kinds.ConfigEntry) -> Iterator[EntryChange]:

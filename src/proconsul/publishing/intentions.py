@@ -55,6 +55,25 @@ def plan_narrowing(service: str, planned: StoredEntries) -> Iterator[IntentionCh
                 yield IntentionChange(target, wanted, present)
 
 
+def lacks_default(stored: StoredEntries) -> bool:
+    """Returns True if the edge may call unpublished services, and no intention says so by its name."""
+    has_own = any(
+        (row.source_name, row.destination_name) == (EDGE_SERVICE, kinds.WILDCARD)
+        for row in stored.intentions
+        if not (row.source_peer or row.source_datacenter)
+    )
+    return not has_own and stored.lets_edge_call_all()
+
+
+def may_rely_on_default(stored: StoredEntries) -> bool:
+    """Returns True if the edge has routes or extensions, which may call services without an intention."""
+    defaults = (
+        stored.get(kinds.ServiceConfigEntry, EDGE_SERVICE),
+        *stored.all(kinds.ProxyConfigEntry),
+    )
+    return any(_sent_paths(stored)) or any(row and row.envoy_extensions for row in defaults)
+
+
 def _still_needed(present: Sequence[PathSet], demands: Iterable[_Demand]) -> list[PathSet]:
     """Returns the paths of the demands that are admitted as a whole. Nobody has agreed to the others."""
     return [row.paths for row in demands if _is_covered(row.paths, present)]

@@ -24,6 +24,7 @@ from proconsul.publishing.backends import (
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
 from proconsul.publishing.changes import (
     ALL_PATHS,
+    DefaultDenial,
     IntentionChange,
     PlannedWrite,
     StoredEntries,
@@ -32,7 +33,12 @@ from proconsul.publishing.changes import (
     put,
 )
 from proconsul.publishing.inheritance import narrower_routes, with_protection
-from proconsul.publishing.intentions import plan_intentions, plan_narrowing
+from proconsul.publishing.intentions import (
+    lacks_default,
+    may_rely_on_default,
+    plan_intentions,
+    plan_narrowing,
+)
 from proconsul.publishing.placement import Placement
 from proconsul.publishing.routes import RouteOptions, SiteRoute
 from proconsul.util.command_errors import CommandError
@@ -102,8 +108,20 @@ def plan_publication(
     if placement.has_native_instances:
         _require_whole(request.service, intentions)
     plan.backend += intentions
+    if lacks_default(stored):
+        _add_default_denial(plan, stored)
     _add_certificates(plan, request, stored, ask_consent)
     return plan
+
+
+def _add_default_denial(plan: PublishPlan, stored: StoredEntries) -> None:
+    if may_rely_on_default(stored):
+        plan.notes.append(
+            "Warning: a published service's resolver can lead visitors to any other service. Allow the"
+            f" calls that the edge needs, and run `proconsul intention create -deny {EDGE_SERVICE} '*'`"
+        )
+    else:
+        plan.backend.append(DefaultDenial())
 
 
 def _require_whole(service: str, intentions: Iterable[IntentionChange]) -> None:

@@ -307,6 +307,20 @@ def test_the_intention_admits_only_published_paths_whatever_another_service_redi
     assert _admitted(operator, "api") == ["/webhook", "/webhook/*"]
 
 
+def test_where_all_calls_are_allowed_the_edge_still_reaches_only_published_services(
+    operator: Operator,
+) -> None:
+    intentions = operator.client.intention
+    intentions.put(source="*", destination="*", action="allow")
+    line = f"publish web -protocol http -host a.test {operator.files('a.test')}"
+    operator.run(line)
+    assert not operator.run(line)
+    assert intentions.check(source="edge", destination="web").allowed
+    assert not intentions.check(source="edge", destination="api").allowed
+    intentions.delete(source="edge", destination="*")
+    assert "intention create -deny edge '*'" in operator.run(line)
+
+
 def test_an_intention_of_an_earlier_release_narrows_and_follows_rewrites(
     operator: Operator,
 ) -> None:
