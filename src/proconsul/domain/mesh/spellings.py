@@ -19,12 +19,15 @@ from proconsul.domain.golang.regexp import SIZE_MAX, compile_regexp
 
 SPELLED_CHARS_MAX = 256
 """Bounds the size of a pattern. A longer restriction covers all that begins with this many characters."""
-WORD_BREAKS_MAX = 8
-"""A header's name has two spellings for each `-` or `_`. With more of them, not all are listed."""
+WORD_MARKS = "-_."
+"""CGI and WSGI read a dash in a header's name as an underscore, and PHP also a dot."""
+WORD_BREAKS_MAX = 5
+"""If a name has more `WORD_MARKS` than this, not all of its spellings are listed."""
 HOST_HEADERS = ("host", ":authority")
 PATH_HEADERS = ("path_info", "script_name")
 """gunicorn lets a caller on its own host, such as a sidecar, change the path with these headers."""
 
+_TWINS_MAX = 256
 _PERCENT = "%(25)*"  # A proxy and the application behind it may both decode.
 _HIDDEN_SLASH = rf"\\|{_PERCENT}(2f|5c)"
 _SLASH = f"(/|{_HIDDEN_SLASH})"
@@ -189,14 +192,14 @@ def method_spellings(methods: Iterable[str]) -> str:
 
 
 def header_twins(*names: str) -> list[str]:
-    """Returns the other names that CGI and WSGI map to the same variables, such as `x_id` for `X-Id`."""
+    """Returns the other names that applications map to the same variables, such as `x_id` for `X-Id`."""
     twins: set[str] = set()
     for name in names:
-        first, *words = re.split("[-_]", name.lower())
-        if len(words) > WORD_BREAKS_MAX:
-            twins.update(mark.join((first, *words)) for mark in "-_")
-        else:
-            twins.update(map("".join, product([first], *((f"-{w}", f"_{w}") for w in words))))
+        first, *words = re.split(f"[{WORD_MARKS}]", name.lower())
+        for marks in (WORD_MARKS, "-_", *WORD_MARKS):
+            if len(marks) ** len(words) <= _TWINS_MAX:
+                choices = ([mark + word for mark in marks] for word in words)
+                twins.update(map("".join, product([first], *choices)))
     return sorted(twins.difference(map(str.lower, names)))
 
 

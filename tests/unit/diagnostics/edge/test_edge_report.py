@@ -237,6 +237,8 @@ def test_a_token_or_a_split_makes_the_verdict_depend_on_the_request(site: Publis
         {"Kind": "jwt-provider", "Name": "login"}, shop_route(rule("web", Filters=NEEDS_JWT))
     )
     assert (status(site), site.verdict()) == ([], "depends: edge-jwt-required")
+    site.write(shop_route(rule("web", prefix="/admin", Filters=NEEDS_JWT), rule("web")))
+    assert site.verdict("https://shop.test/ADMIN") == "fails: edge-other-spelling"
 
 
 def test_a_reader_of_the_catalog_gets_no_secret(site: PublishedSite) -> None:

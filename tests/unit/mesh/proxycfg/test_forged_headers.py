@@ -35,7 +35,7 @@ from tests.support.envoy_requests import (
     request,
     select_route,
 )
-from tests.support.extension_entries import authz, defaults
+from tests.support.extension_entries import Extension, authz, defaults, lua
 from tests.support.mesh_in_memory import READS_ALL, MeshInMemory, settle, sidecar
 from tests.support.proxy_support import running_agent
 from tests.support.simulation.envoy_rules import decode, settings
@@ -66,12 +66,12 @@ async def test_a_sidecar_accepts_claims_only_from_an_api_gateway() -> None:
             await settle()
             return removed_headers(hosts_of(newest["db"])["local_app"], call_of(service))
 
-        assert "x_forwarded-client_cert" in await removed("web")
+        assert "x_forwarded-client.cert" in await removed("web")
         mesh.write("jwt-provider", "p", **provider("p"))
         assert "payload-p" in await removed("edge")
         mesh.write("api-gateway", "edge", **gateway({}))
         assert await removed("edge") & {"payload-p", "payload_p"} == {"payload_p"}
-        assert await removed("edge2") >= {"payload-p", "payload_p"}
+        assert await removed("edge2") >= {"payload-p", "payload_p", "payload.p"}
 
 
 @pytest.mark.virtual_time
@@ -193,6 +193,42 @@ async def test_an_authorizer_gets_no_request_that_the_application_reads_differen
     assert b"payload-p" in inbound.typed_per_filter_config[removal.name].value
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("extension", "action", "refuses"),
+    [
+        (authz(), "", True),
+        (authz(), "KEEP_UNCHANGED", False),
+        (lua('if call:headers():get(":path") == "/a/b" then call:respond({}) end'), "", True),
+        (lua('call:logInfo(call:headers():get(":path"))'), "", False),
+        (lua(required=True), "", False),
+    ],
+)
+async def test_a_filter_that_may_decide_by_path_gets_only_normalised_paths(
+    extension: Extension, action: str, refuses: bool
+) -> None:
+    async with TaskScope("mesh") as scope:
+        mesh = MeshInMemory(scope)
+        mesh.write("service-defaults", "db", **defaults("db", extension, Protocol="http"))
+        if action:
+            chosen = {"RequestNormalization": {"PathWithEscapedSlashesAction": action}}
+            mesh.write("mesh", "mesh", HTTP={"Incoming": chosen})
+        mesh.set_token("db")
+        mesh.register(sidecar("db", "disk"))
+        newest = mesh.serve(scope, "db")
+        await settle()
+    [public] = (row for name, row in newest["db"].of_type(LISTENER).items() if "public" in name)
+    manager = settings(decode(LISTENER, public.body).filter_chains[0].filters[-1])
+    checks = [settings(row).rules for row in manager.http_filters if "plain_paths" in row.name]
+    ambiguous = ["/x/../a/b", "//a/b", "/a%2Fb", "/%61/b"]
+    refused = [
+        path
+        for path in (*ambiguous, "/caf%C3%A9?to=//")
+        if any(meets_rules(rules, request(path)) for rules in checks)
+    ]
+    assert refused == (ambiguous if refuses else [])
+
+
 def test_a_gateway_removes_the_twins_of_claims_and_of_the_headers_that_a_rule_changes() -> None:
     changes = [{"Set": {"X-Tenant": "a"}, "Remove": ["x_debug"]}]
     entries = route("r", rule("/", Headers=changes)), provider("p")
@@ -210,13 +246,19 @@ def test_not_even_a_trusted_proxy_passes_twins_or_a_malformed_host(
         manager = settings(chain.filters[0])
         removed = {
             name
-            for name in ("x_forwarded-for", "x_real_ip", "script_name", "api_key")
+            for name in (
+                "x_forwarded-for",
+                "x-forwarded.for",
+                "x_real_ip",
+                "script_name",
+                "api_key",
+            )
             for row in settings(manager.early_header_mutation_extensions[0]).mutations
             if (
                 row.remove == name if row.remove else matches(row.remove_on_match.key_matcher, name)
             )
         }
-        assert removed == {"x_forwarded-for", "x_real_ip", "script_name"}
+        assert removed == {"x_forwarded-for", "x-forwarded.for", "x_real_ip", "script_name"}
         refusals = settings(manager.http_filters[-2]).rules
         assert meets_rules(refusals, request(host="shop.example.com:@evil.test"))
         assert not meets_rules(refusals, request(host="Shop.example.com:443"))

@@ -131,6 +131,13 @@ NO_ROUTE = Cause(
     "No route of the API gateway takes the request, or leads to the destination.",
     investigate("run `proconsul services publish`, or correct the route's Hostnames and Matches"),
 )
+OTHER_SPELLING = Cause(
+    "edge-other-spelling",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "The request is another spelling of a protected one, and would bypass that protection.",
+    investigate("spell the request exactly as the protected route does"),
+)
 NOT_EVALUATED = Cause(
     "edge-match-unknown",
     Component.CONFIGURATION,

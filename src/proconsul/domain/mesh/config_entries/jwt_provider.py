@@ -21,7 +21,7 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.headers import HEADER_NAME
-from proconsul.domain.mesh.spellings import WORD_BREAKS_MAX
+from proconsul.domain.mesh.spellings import WORD_BREAKS_MAX, WORD_MARKS
 
 JWT_PROVIDER = "jwt-provider"
 CLOCK_SKEW_S = 30
@@ -183,8 +183,9 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield from _location_problems(location)
         if self.forwarding and not HEADER_NAME.fullmatch(self.forwarding.header_name):
             yield "Header name required for forwarding config"
-        if self.forwarding and sum(map(self.forwarding.header_name.count, "-_")) > WORD_BREAKS_MAX:
-            yield f"Forwarding.HeaderName may have at most {WORD_BREAKS_MAX} dashes and underscores"
+        header = self.forwarding.header_name if self.forwarding else ""
+        if sum(map(header.count, WORD_MARKS)) > WORD_BREAKS_MAX:
+            yield f"Forwarding.HeaderName may have at most {WORD_BREAKS_MAX} dashes, underscores and dots"
         size = self.cache_config.size if self.cache_config else 0
         yield from _range_problems(ClockSkewSeconds=self.clock_skew_seconds, Size=size)
 

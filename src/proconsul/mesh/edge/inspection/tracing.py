@@ -145,7 +145,7 @@ class _Tracer:
         route = candidate.route
         if candidate.is_lookalike:
             reason = f"responds with 404 to another spelling of a request that {route.entry.name} protects"
-            self._fail("route", causes.NO_ROUTE, reason)
+            self._fail("route", causes.OTHER_SPELLING, reason)
             return None
         if route.problem or not any(service.weight for service in candidate.rule.services or ()):
             reason = (

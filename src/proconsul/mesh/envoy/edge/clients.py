@@ -44,7 +44,7 @@ FLUSH_S = 3600.0
 STREAMS_MAX = 100
 CONNECTION_WINDOW_BYTES = 1 << 20
 _AMBIGUITY_FILTER = "proconsul.ambiguous_requests"
-_PREFIXED_TWINS = "x(_(envoy|forwarded)[-_]|-(envoy|forwarded)(-.*)?_).*"
+_PREFIXED_TWINS = "x([_.](envoy|forwarded)[-_.]|-(envoy|forwarded)(-.*)?[_.]).*"
 _PREFIXES_SINCE = (1, 37)
 """Older Envoys get only the following lists, because they may reject a removal by prefix."""
 _FORWARDING_HEADERS = (

@@ -18,7 +18,9 @@ from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from google.protobuf.message import Message
 
 from proconsul.domain.mesh.config_entries.extensions.scope import EXT_AUTHZ, HTTP, TCP
+from proconsul.domain.mesh.spellings import UNNORMALIZED_PATH
 from proconsul.mesh.envoy import forwarding
+from proconsul.mesh.envoy.conditions import path_may_fit, refusing_filter
 from proconsul.mesh.envoy.edge.challenges import CHALLENGE_FILTER
 from proconsul.mesh.envoy.extensions.filters import CALLER_METADATA, ChainAddition, addition_of
 from proconsul.mesh.envoy.extensions.plan import PlannedExtension
@@ -160,8 +162,17 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
         for earlier in reversed(added.before_http):
             filters.insert(index, earlier)
+        if added.decides_by_path and not _has_chosen_normalization(manager):
+            # We cannot see the filter's rules, so any of them may depend on a spelling (ADR 78).
+            check = refusing_filter("proconsul.plain_paths", [path_may_fit(UNNORMALIZED_PATH)])
+            filters.insert(index, check)
         # The filter may wait for the body, which the client would send only when the application asks.
         manager.proxy_100_continue = False
+
+
+def _has_chosen_normalization(manager: HttpConnectionManager) -> bool:
+    """The profile sets neither field, so a value comes from the operator."""
+    return manager.HasField("normalize_path") or bool(manager.path_with_escaped_slashes_action)
 
 
 def _caller_header(chain: FilterChain, manager: HttpConnectionManager) -> str:

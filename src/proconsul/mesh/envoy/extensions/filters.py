@@ -72,6 +72,8 @@ class ChainAddition(NamedTuple):
     log: Message | None = None
     place: ext_authz.InsertOptions = ext_authz.InsertOptions()
     before_http: tuple[HttpFilter, ...] = ()
+    decides_by_path: bool = False
+    """True if the HTTP filter may refuse requests for their paths."""
 
 
 def addition_of(
@@ -80,13 +82,16 @@ def addition_of(
     """Returns the filters for valid arguments. `cluster` leads to their callee. Raises ValueError."""
     match arguments:
         case programs.LuaArguments(script=script):
+            decides = ":path" in script and (is_mandatory or "respond" in script)
             if is_mandatory:  # In a function, the script may return, and keeps its line numbers.
                 script = f"(function(...) {script}\nend)(){_DENY_ON_ERROR}"
-            return ChainAddition("lua", http=Lua(default_source_code={"inline_string": script}))
+            lua = Lua(default_source_code={"inline_string": script})
+            return ChainAddition("lua", http=lua, decides_by_path=decides)
         case programs.WasmArguments():
             plugin = _plugin(arguments.plugin_config, cluster, fails_open=not is_mandatory)
             if arguments.protocol == HTTP:
-                return ChainAddition("wasm", http=http_wasm_pb2.Wasm(config=plugin))
+                wasm = http_wasm_pb2.Wasm(config=plugin)
+                return ChainAddition("wasm", http=wasm, decides_by_path=is_mandatory)
             return ChainAddition("wasm", tcp=tcp_wasm_pb2.Wasm(config=plugin))
         case ext_authz.AuthzArguments(config=config):
             return ChainAddition(
@@ -95,6 +100,7 @@ def addition_of(
                 tcp=_connection_authorizer(config, cluster),
                 place=arguments.insert_options,
                 before_http=(_ambiguity_check(config), claims_filter()),
+                decides_by_path=True,
             )
         case OtelArguments():
             return ChainAddition("open_telemetry", log=_otel_log(arguments.config, cluster))
