@@ -111,8 +111,8 @@ def _relay_first(_: Topology, source: str, destination: str) -> tuple[str, ...]:
 
 @pytest.fixture
 async def triangle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Triangle]:
-    monkeypatch.setattr(link_checks, "CHECK_INTERVAL_S", 0.2)
-    monkeypatch.setattr(link_checks, "SLOW_INTERVAL_S", 0.2)
+    monkeypatch.setattr(link_checks, "FAILING_INTERVAL_S", 0.2)
+    monkeypatch.setattr(link_checks, "IDLE_INTERVAL_S", 0.2)
     world = Triangle(tmp_path)
     async with AsyncExitStack() as stack:
         await world.backend.start("127.0.0.1")
@@ -184,7 +184,7 @@ async def test_a_full_relay_refuses_further_calls_and_keeps_the_open_ones(
     clients = await triangle.calls() + await triangle.calls()
     with pytest.raises(OSError):  # noqa: PT011 - a reset or an end of the stream
         await connect(triangle.addresses["a"], context, NAMES[1])
-    await asyncio.sleep(3 * link_checks.CHECK_INTERVAL_S)
+    await asyncio.sleep(3 * link_checks.FAILING_INTERVAL_S)
     for client in clients:
         assert await client.request("hello") == "c:hello"
         await client.close()
@@ -200,8 +200,8 @@ async def test_a_call_passes_no_gateway_twice_even_while_all_checks_are_outdated
         triangle.configure(name, EVERYBODY)
         await triangle.takes("c", name)
         await triangle.has_checked(name)
-    monkeypatch.setattr(link_checks, "CHECK_INTERVAL_S", 3600)
-    monkeypatch.setattr(link_checks, "SLOW_INTERVAL_S", 3600)
+    monkeypatch.setattr(link_checks, "FAILING_INTERVAL_S", 3600)
+    monkeypatch.setattr(link_checks, "IDLE_INTERVAL_S", 3600)
     monkeypatch.setattr(Topology, "next_hops", _relay_first)
     for name, other in itertools.permutations("ab"):
         triangle.configure(name, EVERYBODY)

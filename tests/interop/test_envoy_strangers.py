@@ -22,7 +22,7 @@ from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayService
 from proconsul.domain.mesh.intentions.entries import intentions_of
 from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
 from proconsul.federation.transport.routes import is_refused
-from proconsul.mesh.envoy.link_checks import CHECK_INTERVAL_S
+from proconsul.mesh.envoy.link_checks import FAILING_INTERVAL_S
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.rpc import methods
@@ -83,7 +83,7 @@ async def test_a_relay_leads_a_stranger_only_to_addresses_with_a_banner(tmp_path
         federate(real, (HOST, await machine.listen("220 mail gateway ESMTP")))
         for _ in range(20):
             assert await greeting(gateway.port, f"s1.{REMOTE_SERVERS}") == "gateway ready"
-            await asyncio.sleep(CHECK_INTERVAL_S / 20)
+            await asyncio.sleep(FAILING_INTERVAL_S / 20)
         assert not await greeting(gateway.port, REMOTE_DB)
 
 

@@ -81,8 +81,8 @@ async def finish(clients: list[Client]) -> None:
 @pytest.fixture
 async def square(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Square]:
     """The gateways start when the test configures them."""
-    monkeypatch.setattr(link_checks, "CHECK_INTERVAL_S", 0.3)
-    monkeypatch.setattr(link_checks, "SLOW_INTERVAL_S", 0.3)
+    monkeypatch.setattr(link_checks, "FAILING_INTERVAL_S", 0.3)
+    monkeypatch.setattr(link_checks, "IDLE_INTERVAL_S", 0.3)
     world = Square(tmp_path)
     async with AsyncExitStack() as stack:
         await world.backend.start(LOOPBACK)

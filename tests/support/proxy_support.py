@@ -15,6 +15,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import AclNotFoundError, UnknownMethodError
+from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh.ca.types import IndexedCARoots, IssuedCert
 from proconsul.domain.mesh.config_entries.messages import (
@@ -87,6 +88,7 @@ class Servers:
         self.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles())
         self.set(methods.INTERNAL_EXPORTED_SERVICES, IndexedExportedServices())
         self.set(methods.INTERNAL_ROUND_TRIPS, RoundTrips())
+        self.set(methods.INTERNAL_LINKS, LinkReport())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
     def set(self, name: str, response: Any) -> None:

@@ -32,6 +32,7 @@ from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
 from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.service_names import ServiceNames
+from proconsul.federation.transport.links import link_reports
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.ranking import datacenter_ranking
@@ -152,6 +153,7 @@ def _core_subsystems(
         ),
         prepared_queries(context, cluster.acl, datacenters),
         federation_states(context, cluster.routes, federation.gateway_publisher, locator),
+        link_reports(federation.links),
     ]
 
 

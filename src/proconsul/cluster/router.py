@@ -21,6 +21,8 @@ from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
+from proconsul.rpc.client.liveness import QUIET_S
+from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.util.clock import Rng
@@ -326,6 +328,8 @@ class Router:
         """Shuffles at intervals that suit a cluster of `nodes()` nodes, until it is cancelled."""
 
         def ping(server: ServerMeta) -> Awaitable[bool]:
+            if server.datacenter != self._local_datacenter:
+                return PingTable(pool).responds(server.destination, ping_s, QUIET_S)
             return pool.ping(server.destination, asyncio.get_running_loop().time() + ping_s)
 
         while True:

@@ -19,6 +19,7 @@ from proconsul.gossip.core.serf.clusters import CLIENT_TAG, SERVER_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.raft.node import RaftNode
+from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.methods.operator import SelfDescription
 from proconsul.runtime.loops import EventLoop
@@ -110,7 +111,7 @@ class ServerGossip:
             self._verified_wan = VerifiedMembers(
                 self.wan, verifier, self._is_other_datacenter, partial(self._route, AREA_WAN)
             )
-        self.listed = ListedServers(context, router, connections)
+        self.listed = ListedServers(context, router, PingTable(connections))
         self.distant = DistantSites(context, self.wan)
         self._lan_changed = asyncio.Event()
         self._cluster = ""

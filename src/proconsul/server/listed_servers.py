@@ -8,9 +8,9 @@ a branch supplies no address, version or capability here. It states its capabili
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import AREA_LISTED, Router
@@ -18,7 +18,8 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.releases import BASELINE
 from proconsul.domain.federation.membership import Membership
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.rpc.client.pool import ConnectionPool
+from proconsul.rpc.client.liveness import QUIET_S
+from proconsul.rpc.client.pings import PingTable
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
@@ -26,11 +27,8 @@ from proconsul.server.context import ServerContext
 NO_ADDRESS = ("0.0.0.0", 0)
 SERVERS_MAX = 9
 """How many servers of one datacenter are used. Those that were enrolled last count."""
-PING_INTERVAL_S = 20.0
-"""It is shorter than the pool's idle timeout, so that pings need no new connections."""
 PING_TIMEOUT_S = 6.0
 RETRY_S_MIN = 0.5
-ROUND_TRIPS_KEPT = 3
 
 
 def listed_servers(record: Membership, identity: Identity) -> Iterator[ServerMeta]:
@@ -60,16 +58,16 @@ def listed_servers(record: Membership, identity: Identity) -> Iterator[ServerMet
 @dataclass(slots=True)
 class _Liveness:
     status: MemberStatus = MemberStatus.NONE
-    round_trips_s: deque[float] = field(default_factory=lambda: deque(maxlen=ROUND_TRIPS_KEPT))
+    round_trip_s: float | None = None
 
 
 class ListedServers:
     """Keeps these servers in the router, and pings them. A spoke does not ping other spokes."""
 
-    def __init__(self, context: ServerContext, router: Router, connections: ConnectionPool) -> None:
+    def __init__(self, context: ServerContext, router: Router, pings: PingTable) -> None:
         self._context = context
         self._router = router
-        self._connections = connections
+        self._pings = pings
         self._routed: set[ServerMeta] = set()
         self._watched: dict[ServerMeta, _Liveness] = {}
 
@@ -98,8 +96,8 @@ class ListedServers:
         """Returns the shortest recent round-trip time to each server, by datacenter."""
         found: dict[str, list[float]] = {}
         for server, liveness in self._watched.items():
-            if liveness.round_trips_s:
-                found.setdefault(server.datacenter, []).append(min(liveness.round_trips_s))
+            if liveness.round_trip_s is not None:
+                found.setdefault(server.datacenter, []).append(liveness.round_trip_s)
         return found
 
     async def run(self) -> None:
@@ -136,12 +134,10 @@ class ListedServers:
         self._routed = set(servers)
 
     async def _watch(self, server: ServerMeta, liveness: _Liveness) -> None:
-        clock = asyncio.get_running_loop().time
         to = server.destination
-        backoff = Backoff(RETRY_S_MIN, PING_INTERVAL_S)
+        backoff = Backoff(RETRY_S_MIN, QUIET_S)
         while True:
-            started = clock()
-            if not await self._connections.is_responsive(to, started + PING_TIMEOUT_S):
+            if not await self._pings.responds(to, PING_TIMEOUT_S, QUIET_S):
                 if backoff.failures:  # One failure may be only the end of an old connection.
                     liveness.status = MemberStatus.FAILED
                 self._router.failed(server)
@@ -152,6 +148,5 @@ class ListedServers:
                 self._context.primary_appeared.fire()
             liveness.status = MemberStatus.ALIVE
             backoff.reset()
-            liveness.round_trips_s.append(clock() - started)
-            if len(liveness.round_trips_s) > 1:  # The first ping may have included a handshake.
-                await asyncio.sleep(PING_INTERVAL_S)
+            liveness.round_trip_s = self._pings.round_trip_s(to) or liveness.round_trip_s
+            await asyncio.sleep(max(QUIET_S - self._pings.silence_s(to), RETRY_S_MIN))

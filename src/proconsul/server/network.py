@@ -12,6 +12,7 @@ from proconsul.gossip.core.serf import MemberEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.net.stream import PushStream
+from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.runtime.loops import EventLoop
@@ -78,6 +79,7 @@ class ServerNetwork:
             consul_version=router.consul_version,
             translation_for=partial(translation_for, context),
         )
+        self.pings = PingTable(self.connections)
         self.gossip = ServerGossip(
             context,
             own=own,

@@ -102,7 +102,8 @@ class WanTuning(SettingGroup, frozen=True):
     retransmit_mult: int = 4
     """As in `gossip_lan`."""
     probe_interval_s: Annotated[float, Setting(dev=0.1)] = 5.0
-    """How often the server probes one other server."""
+    """How often the server probes one other server. After two minutes without news, it waits four times
+    as long."""
     probe_timeout_s: Annotated[float, Setting(dev=0.1)] = 3.0
     """How long it waits for the acknowledgement. Keep it above the round trip to the farthest datacenter."""
     suspicion_mult: Annotated[int, Setting(dev=3)] = 6

@@ -52,6 +52,7 @@ ELSEWHERE = {
     "Internal.UnfilteredPeeringStatus",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
+    "Internal.Links",
     "Internal.RoundTrips",
     "Catalog.BranchLookup",
     "Edge.Describe",

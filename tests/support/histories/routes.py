@@ -118,8 +118,7 @@ class Routes:
                 return works(a, b) or any(
                     works(a, by) and works(by, b) for by in {*relays} - {a, b}
                 )
-            first = next((by for by in relays if works(a, by)), None)
-            return first is not None and has_route(first, b)
+            return any(works(a, by) and has_route(by, b) for by in relays)
 
         return all(has_route(a, b) for a, b in permutations(names, 2))
 

@@ -295,7 +295,7 @@ class Envoy:
                 stream = await tcp.connect(address, deadline)
                 stream.transport.peer.trail = trail
                 if checked := self._checked.get(name):
-                    checked.track(address, stream)
+                    checked.note_traffic()
                 if marks:
                     stream.write_nowait(MARK * marks)
                 if cluster.HasField("transport_socket"):

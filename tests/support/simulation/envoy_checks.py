@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.core.v3.health_check_pb2 import UNHEALTHY
@@ -30,7 +30,6 @@ class _Endpoint:
     """None until the first check, which decides alone."""
     streak: int = 0
     """The number of results in a row that contradict `passes`."""
-    streams: dict[Any, None] = field(default_factory=dict)
 
 
 class CheckedCluster:
@@ -97,13 +96,8 @@ class CheckedCluster:
         first = min((row.priority for row in healthy), default=0)
         return [(row.address, row.marks) for row in healthy if row.priority == first]
 
-    def track(self, address: Address, stream: Any) -> None:
-        """Notes a connection, so that failed checks can close it."""
+    def note_traffic(self) -> None:
         self._has_traffic = True
-        endpoint = self._endpoints.get(address)
-        if endpoint and self.cluster.close_connections_on_host_health_failure:
-            endpoint.streams[stream] = None
-            stream.on_lost = lambda: endpoint.streams.pop(stream)
 
     def _check(self, endpoint: _Endpoint) -> None:
         response = self._ask(endpoint.address, endpoint.marks, self._name, self._trail)
@@ -122,8 +116,6 @@ class CheckedCluster:
             log.info("%s at %s: passes=%s", self.cluster.name, endpoint.address[0], passes)
             endpoint.passes = passes
             endpoint.streak = 0
-            for stream in () if passes else list(endpoint.streams):
-                stream.abort()
             self._prune()
         self._process.call_later(self._pause_s(endpoint, passes), self._check, endpoint)
 

@@ -20,6 +20,7 @@ from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.reporter import StatusReporter
+from proconsul.federation.transport.links import LinkMonitor
 from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.streams import PeeringStreams
@@ -56,7 +57,9 @@ class FederationParts:
             roles=self.role_exchange,
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
-        self.recorder = Recorder(context, cluster.network, cluster.routes)
+        detoured = tunnel.locator.detoured if tunnel else ()
+        self.links = LinkMonitor(context, cluster.network, cluster.routes, detoured)
+        self.recorder = Recorder(context, cluster.network, cluster.routes, self.links)
         if tunnel:
             tunnel.on_retire = self.membership_exchange.renew
         self.status_reporter = StatusReporter(

@@ -27,7 +27,7 @@ ONWARD_PROTOCOL = "proconsul-onward"
 """With this ALPN name, a relay that may choose a second relay passes `ROUTE_NODE` on to its own next hop."""
 ADMITTED = "caller admitted"
 PADDED_PROTOCOL = "proconsul-padded"
-"""With this ALPN name, a gateway pads its banner before the end of the line. Older gateways ignore it."""
+"""With this ALPN name, a gateway pads its banner before the end of the line. Only diagnoses ask for it."""
 PADDING_BYTES = 1500
 """It fills a whole packet of Ethernet, so a padded message does not pass a link that drops those."""
 

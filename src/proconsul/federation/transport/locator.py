@@ -101,6 +101,8 @@ class GatewayLocator:
         """The datacenters that were dialled past our own gateways, until `RouteMonitor` has undone that."""
         self.dialled: set[str] = set()
         """The datacenters that got a new connection, until `RouteMonitor` has looked at its route."""
+        self.detoured: set[str] = set()
+        """The datacenters for which `RouteMonitor` has last found a detour."""
         self._replication_failures = 0
         self._is_leader = False
         self._logged = ""

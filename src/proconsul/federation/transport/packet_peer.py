@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.wanfed")
 
-IDLE_S = 120.0
-"""A packet connection is closed after this time without packets."""
+IDLE_S = 480.0
+"""A packet connection is closed after this time without packets. It outlasts a slow round of probes."""
 DIAL_S = 10.0
 WRITE_S = 10.0
 QUEUE_PACKETS = 128

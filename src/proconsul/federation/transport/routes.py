@@ -33,8 +33,9 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.federation")
 
 INTERVAL_S = 2.0
+"""A route is probed after a new connection, and at this interval while it is a detour or broken."""
 SPOKE_INTERVAL_S = 20.0
-"""A route from or to a spoke is probed after a new connection, and at this interval while it is a detour."""
+"""The same for a route from or to a spoke."""
 TIMEOUT_S = 3.0
 
 
@@ -120,6 +121,7 @@ class RouteMonitor:
         self._settling: set[str] = set()
         """Destinations that have lost their relays or respond again. Envoy gets one interval to follow."""
         self._detours: dict[str, bool] = {}
+        self._relays: tuple[str, ...] = ()
         self._probed_at: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -193,12 +195,14 @@ class RouteMonitor:
         now = asyncio.get_running_loop().time()
         due = self._locator.dialled.copy()  # Gossip's thread adds to it.
         self._locator.dialled -= due
-        if here not in topology.spokes:
+        if topology.relays != self._relays and here not in topology.spokes:
             due |= names.difference(topology.spokes)
+        self._relays = topology.relays
         distant = self._context.distant
         for (name, _), hop in self._hops.items():
             is_settled = hop in topology.next_hops(here, name)[:1] if hop else name in distant
-            if not is_settled and now >= self._probed_at[name] + SPOKE_INTERVAL_S:
+            pause_s = SPOKE_INTERVAL_S if {here, name}.intersection(topology.spokes) else 0
+            if not is_settled and now >= self._probed_at[name] + pause_s:
                 due.add(name)
         self._probed_at.update(dict.fromkeys(due, now))
         return due
@@ -226,6 +230,8 @@ class RouteMonitor:
             relays[name] = (
                 hop if hop in topology.next_hops(here, name)[1:] else relays.get(name, "")
             )
+        self._locator.detoured.clear()
+        self._locator.detoured.update(name for name, relay in relays.items() if relay)
         for name, relay in relays.items():
             if relay and not self._detours.get(name):
                 log.warning("calls take a detour: datacenter=%s relay=%s", name, relay)

@@ -57,6 +57,7 @@ BUFFER_BYTES_MAX = 256 * 1024
 SOL_SOCKET = 1
 SO_KEEPALIVE = 9
 IPPROTO_TCP = 6
+TCP_MAXSEG = 2
 TCP_KEEPIDLE = 4
 TCP_KEEPINTVL = 5
 TCP_KEEPCNT = 6
@@ -66,6 +67,11 @@ KEEPALIVE_INTERVAL_S = 15
 KEEPALIVE_PROBES = 120
 SERVER_KEEPALIVE_INTERVAL_S = 3
 USER_TIMEOUT_MS = 10_000
+WAN_KEEPALIVE_IDLE_S = 50
+"""For gateways' listeners and the routes of servers. Load balancers often forget a connection after 60 s."""
+SEGMENT_BYTES_MAX = 1340
+"""Packets between sites then have at most 1,400 bytes, also with IPv6. Smaller segments would cost over a
+tenth of the throughput on a lossy link (ADR 82). Either end's SYN limits both directions."""
 
 
 def duration(seconds: float) -> Duration:
@@ -90,7 +96,7 @@ def dead_peer_options(
     interval_s = SERVER_KEEPALIVE_INTERVAL_S if for_servers else KEEPALIVE_INTERVAL_S
     values = [
         (SOL_SOCKET, SO_KEEPALIVE, 1),
-        (IPPROTO_TCP, TCP_KEEPIDLE, idle_s),
+        (IPPROTO_TCP, TCP_KEEPIDLE, WAN_KEEPALIVE_IDLE_S if for_servers else idle_s),
         (IPPROTO_TCP, TCP_KEEPINTVL, interval_s),
         (IPPROTO_TCP, TCP_KEEPCNT, KEEPALIVE_PROBES),
     ]
@@ -100,6 +106,22 @@ def dead_peer_options(
         socket_option_pb2.SocketOption(level=level, name=name, int_value=value)
         for level, name, value in values
     ]
+
+
+def wan_options(idle_s: int = WAN_KEEPALIVE_IDLE_S) -> list[socket_option_pb2.SocketOption]:
+    """Returns the options for a socket between sites, which is probed after `idle_s` of silence."""
+    return [*dead_peer_options(idle_s=idle_s), _segment_option()]
+
+
+def limit_segments(cluster: Cluster) -> None:
+    """Lets the calls of a cluster cross a link that drops large packets silently (RFC 2923)."""
+    cluster.upstream_bind_config.socket_options.append(_segment_option())
+
+
+def _segment_option() -> socket_option_pb2.SocketOption:
+    return socket_option_pb2.SocketOption(
+        level=IPPROTO_TCP, name=TCP_MAXSEG, int_value=SEGMENT_BYTES_MAX
+    )
 
 
 def alpn_of(protocol: str) -> tuple[str, ...]:

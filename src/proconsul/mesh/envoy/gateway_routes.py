@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3 import listener_components_pb2
@@ -68,6 +69,10 @@ class GatewayRoute:
     """The circuit breaker of a route for servers."""
     replaces: tuple[str, ...] = ()
     """The clusters of the routes that this one covers. Their open connections stay."""
+    is_alert: bool = False
+    """True if the choice among `detours` needs frequent checks."""
+    is_rerouted: bool = False
+    """True if the relays' reports have ordered `detours`. Checks would add a load for each pair of sites."""
 
     @property
     def is_public(self) -> bool:
@@ -112,7 +117,8 @@ def route_clusters(
     clusters.set_limits(cluster, Settings(limits))
     _add_checks(cluster, route)
     if route.is_remote:
-        relays.mark_detours(cluster)
+        relays.mark_detours(cluster, marks=2 if route.is_rerouted else 1)
+        clusters.limit_segments(cluster)
     *earlier, last = route.detours or (Priority(route.endpoints),)
     # Nothing could replace the last route, so its checks would decide nothing.
     priorities = *earlier, structs.replace(last, skips_checks=bool(earlier))
@@ -125,24 +131,30 @@ def route_clusters(
     if route.has_banners and (len(addresses) > 1 or len(route.detours) > 1):
         for (registered, port), host in sorted(addresses.items()):
             name = f"{banner_node_at(registered, port)}.{route.cluster}"
-            yield clusters.local_cluster(
-                name, ClusterEndpoint(host, port), route.connect_timeout_s, "tcp"
-            )
+            probe = clusters.new_cluster(name, route.connect_timeout_s)
+            probe.ClearField("outlier_detection")
+            clusters.limit_segments(probe)
+            yield clusters.with_inline_endpoints(probe, (Priority((ClusterEndpoint(host, port),)),))
 
 
 def _add_checks(cluster: Cluster, route: GatewayRoute) -> None:
-    if len(route.detours) > 1:
-        link_checks.check_routes(
-            cluster, route.check_name, route.round_trip_ms, for_servers=route.for_servers
-        )
+    add_check = partial(
+        link_checks.add_check,
+        cluster,
+        round_trip_ms=route.round_trip_ms,
+        checked=route.detours[:-1] or (Priority(route.endpoints),),
+        for_servers=route.for_servers,
+    )
+    if len(route.detours) > 1 and not route.is_rerouted:
+        add_check(route.check_name, is_alert=route.is_alert)
         if route.for_servers or route.has_transit:
             link_checks.make_binding(cluster)
+        if route.has_transit and not route.for_servers:
+            link_checks.eject_reluctantly(cluster)
     elif route.is_public:
-        link_checks.check_addresses(
-            cluster, route.check_name, route.round_trip_ms, has_several=len(route.endpoints) > 1
-        )
+        add_check(route.check_name, is_only_route=True)
     elif route.direct_check_name and route.endpoints:
-        link_checks.check_gateways(cluster, route.direct_check_name, route.round_trip_ms)
+        add_check(route.direct_check_name)
 
 
 def route_listeners(
@@ -153,6 +165,7 @@ def route_listeners(
     exported: tuple[Sequence[bytes], Sequence[str]],
     to_peers: Sequence[bytes],
     cutoffs: int,
+    has_splicer: bool,
 ) -> Part:
     """All local services share one chain, so that the listener stays as it is when they come and go.
 
@@ -184,7 +197,9 @@ def route_listeners(
         chains.append(sni_chain(name, remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
         chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
-    return listeners.gateway_listeners(binds, "mesh_gateway", chains)
+    # Other options would replace the listener of a gateway that release 0.2.0 has started, and cut its calls.
+    options = clusters.wan_options() if has_splicer else ()
+    return listeners.gateway_listeners(binds, "mesh_gateway", chains, options)
 
 
 def _banner_chains(name: str, text: str, *, has_relays: bool) -> Iterable[bytes]:

@@ -1,55 +1,62 @@
-"""Envoy's active health checks between mesh gateways (ADR 45).
+"""Envoy's active health checks between mesh gateways (ADR 82).
 
-Each check sends a ClientHello on a new connection, and expects a banner. That costs about 1 kB, or 4 kB with
-padding. So checks are frequent only where a failure gives Envoy something else to choose.
+Each check sends a ClientHello on a new connection, and expects a banner. That costs about 1 kB. So a healthy
+link is checked just often enough to leave it within a minute, and the servers report suspicions sooner.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.config.core.v3.health_check_pb2 import HealthCheck
 
 from proconsul.domain.federation.gateway_banner import BANNER_PATTERN, client_hello
-from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.clusters import EJECTION_S, duration, eject_unreachable
+from proconsul.mesh.envoy.endpoints import Priority
 from proconsul.mesh.envoy.timeouts import check_timeout_s
 
-CHECK_INTERVAL_S = 1.5
-"""Two checks in a row must fail, which takes at most 7.2 s on a near link."""
-SLOW_INTERVAL_S = 15.0
-"""The interval for a healthy endpoint that has no alternative, or that no call has needed yet."""
+IDLE_INTERVAL_S = 45.0
+ALERT_INTERVAL_S = 5.0
+"""Two checks in a row must fail, which then takes at most 10.7 s on a near link."""
+FAILING_INTERVAL_S = 1.5
 
 
-def check_routes(
-    cluster: Cluster, server_name: str, round_trip_ms: int, *, for_servers: bool
+def add_check(
+    cluster: Cluster,
+    server_name: str,
+    round_trip_ms: int,
+    checked: Iterable[Priority],
+    *,
+    for_servers: bool,
+    is_alert: bool = False,
+    is_only_route: bool = False,
 ) -> None:
-    """Makes a gateway leave a route for the next one, also if it drops only large packets."""
-    timeout_s = check_timeout_s(round_trip_ms, is_binding=for_servers)
-    _add_check(cluster, client_hello(server_name, is_padded=True), timeout_s)
-    # Servers reconnect by the detour. A service's connection cannot move, but may outlast the outage.
-    if for_servers:
-        cluster.close_connections_on_host_health_failure = True
-        cluster.ClearField("outlier_detection")  # an ejection would close them, too
+    """Makes a gateway prefer the `checked` endpoints that respond. Open connections stay.
 
-
-def check_gateways(cluster: Cluster, server_name: str, round_trip_ms: int) -> None:
-    """Makes a gateway prefer those gateways of one datacenter that respond."""
-    timeout_s = check_timeout_s(round_trip_ms, is_binding=False)
-    check = _add_check(cluster, client_hello(server_name), timeout_s)
-    check.no_traffic_healthy_interval.CopyFrom(duration(SLOW_INTERVAL_S))
-
-
-def check_addresses(
-    cluster: Cluster, server_name: str, round_trip_ms: int, *, has_several: bool
-) -> None:
-    """Makes a gateway dial only addresses at which the destination responds. Open connections stay."""
-    timeout_s = check_timeout_s(round_trip_ms, is_binding=True)
-    check = _add_check(cluster, client_hello(server_name), timeout_s)
-    check.no_traffic_healthy_interval.CopyFrom(duration(SLOW_INTERVAL_S))
-    if not has_several:
-        check.interval.CopyFrom(duration(SLOW_INTERVAL_S))
-    check.unhealthy_interval.CopyFrom(duration(CHECK_INTERVAL_S))
-    check.healthy_threshold.value = 1  # a second check might wait for the slow interval
-    make_binding(cluster)
+    A change of `is_alert` replaces the cluster, which Envoy then checks immediately. With `is_only_route`,
+    it dials no address at which the destination does not respond.
+    """
+    unused_s = ALERT_INTERVAL_S if is_alert else IDLE_INTERVAL_S
+    # The servers' signal passes only one of several gateways, and servers try the others by themselves.
+    has_several = not for_servers and any(len(row.endpoints) > 1 for row in checked)
+    cluster.health_checks.add(
+        timeout=duration(check_timeout_s(round_trip_ms, is_binding=for_servers or is_only_route)),
+        interval=duration(ALERT_INTERVAL_S if has_several else unused_s),
+        no_traffic_healthy_interval=duration(unused_s),
+        no_traffic_interval=duration(FAILING_INTERVAL_S),
+        unhealthy_interval=duration(FAILING_INTERVAL_S),
+        interval_jitter=duration(0.1),
+        unhealthy_edge_interval=duration(0.05),
+        unhealthy_threshold={"value": 2},
+        healthy_threshold={"value": 1},  # a second check might wait for the long interval
+        reuse_connection={"value": False},  # a firewall may keep only established connections
+        tcp_health_check={
+            "send": {"text": client_hello(server_name).hex()},  # Envoy would not send "binary"
+            "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
+        },
+    )
+    if is_only_route:
+        make_binding(cluster)
 
 
 def make_binding(cluster: Cluster) -> None:
@@ -58,19 +65,9 @@ def make_binding(cluster: Cluster) -> None:
     cluster.common_lb_config.healthy_panic_threshold.value = 0
 
 
-def _add_check(cluster: Cluster, hello: bytes, timeout_s: float) -> HealthCheck:
-    return cluster.health_checks.add(
-        timeout=duration(timeout_s),
-        interval=duration(CHECK_INTERVAL_S),
-        no_traffic_interval=duration(CHECK_INTERVAL_S),
-        interval_jitter=duration(0.1),
-        unhealthy_edge_interval=duration(0.05),
-        unhealthy_threshold={"value": 2},
-        healthy_edge_interval=duration(0.5),
-        healthy_threshold={"value": 2},
-        reuse_connection={"value": False},  # a firewall may keep only established connections
-        tcp_health_check={
-            "send": {"text": hello.hex()},  # Envoy would not send "binary"
-            "receive": [{"text": part.encode().hex()} for part in BANNER_PATTERN],
-        },
-    )
+def eject_reluctantly(cluster: Cluster) -> None:
+    """Lets a binding cluster leave a link that admits no new connections, which no ping notices.
+
+    That takes three of a call's four attempts, and never applies to all endpoints.
+    """
+    cluster.outlier_detection.CopyFrom(eject_unreachable(3, 99, EJECTION_S))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import cache
 
+from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
@@ -114,8 +115,13 @@ def _inspection() -> bytes:
     return pack(settings).value
 
 
-def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes]) -> Part:
-    """Yields one listener for each address. They close connections for names that no chain has."""
+def gateway_listeners(
+    binds: Iterable[Bind], kind: str, chains: Sequence[bytes], options: Sequence[SocketOption] = ()
+) -> Part:
+    """Yields one listener for each address. They close connections for names that no chain has.
+
+    Any `options` replace the usual socket options.
+    """
     by_address = {(bind.host, bind.port): bind for bind in sorted(binds, reverse=True)}
     if (len(by_address) - 1) * sum(map(len, chains)) > REPEATED_BYTES_MAX:
         raise ValueError(
@@ -124,6 +130,9 @@ def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes])
         )
     for bind in sorted(by_address.values()):
         listener = inspecting_listener(bind, chains)
+        if options:
+            listener.ClearField("socket_options")
+            listener.socket_options.extend(options)
         listener.stat_prefix = f"{kind}.{bind.name}"
         refusal = listener.default_filter_chain  # it also makes a listener without chains valid
         refusal.name = "refused"

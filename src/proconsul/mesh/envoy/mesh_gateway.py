@@ -87,6 +87,10 @@ class RemoteDatacenter:
     tunnelled: tuple[TunnelledGateway, ...] = ()
     """The gateways of an outbound-only datacenter. It has no `gateways`."""
     accepts_our_tunnels: bool = False
+    is_suspected: bool = False
+    """True if our servers have recently missed its responses, or take a detour there."""
+    avoided_relays: tuple[str, ...] = ()
+    """Those of `next_hops` that report that they do not reach it."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -196,6 +200,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         exported,
         [*to_peers, *planner.entrances, *_own_name_refusals(snapshot)],
         snapshot.cutoffs,
+        bool(snapshot.splicer_directory),
     )
     if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
         planner.add_exit(assembly.resources[-1], snapshot.tunnels.own_id)
@@ -259,7 +264,8 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[GatewayRoute]:
     own = snapshot.datacenter.lower()
     by_name = {row.name: row for row in snapshot.datacenters}
     for datacenter in sorted(snapshot.datacenters):
-        if datacenter.name.lower() != own and not datacenter.is_sibling:
+        has_own_routes = datacenter.avoided_relays or not datacenter.is_sibling
+        if datacenter.name.lower() != own and has_own_routes:
             yield from _remote_routes(datacenter, by_name, snapshot)
     yield from _sibling_routes(by_name, snapshot)
     if snapshot.stream_servers is not None:
@@ -369,7 +375,11 @@ def _with_relays(
         return route
     route = replace(route, detours=detours)
     if to.name in to.next_hops:
-        return route
+        # A tunnel's stand-in responds locally, so its checks cost no traffic.
+        return replace(route, is_alert=to.is_suspected or route.is_tunnelled)
+    if to.avoided_relays:
+        ordered = sorted(detours, key=lambda relay: relay.datacenter in to.avoided_relays)
+        return replace(route, endpoints=(), detours=tuple(ordered), is_rerouted=True)
     return replace(route, endpoints=(), uplink=_uplink(route, hops, snapshot))
 
 
@@ -394,6 +404,7 @@ def _uplink(
         ),
         round_trip_ms=round_trip_ms,
         for_servers=route.for_servers,
+        is_alert=any(relay.is_suspected for relay in relays[:-1]),
     )
 
 

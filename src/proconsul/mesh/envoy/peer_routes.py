@@ -75,6 +75,7 @@ def _service_cluster(
     name: str, endpoints: tuple[ClusterEndpoint, ...], limits: Mapping[str, int] | None
 ) -> Part:
     cluster = clusters.new_cluster(name, timeouts.hop_timeout_s(timeouts.UNMEASURED_ROUND_TRIP_MS))
+    clusters.limit_segments(cluster)
     clusters.set_limits(cluster, Settings(limits))
     yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
 

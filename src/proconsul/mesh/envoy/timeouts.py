@@ -31,7 +31,7 @@ def check_timeout_s(round_trip_ms: int, *, is_binding: bool) -> float:
     """Returns the time for the check of a route, which takes two round trips.
 
     A binding check can leave a cluster without any route, so it also allows for lost packets on a slow link.
-    Other checks only choose among routes, and two of them fit into 10 s for up to two links of 1 s.
+    Other checks only choose among routes, and two of them fit into 15 s for up to two links of 1 s.
     """
     round_trip_s = round_trip_ms / 1000
     return 2.75 + 2 * round_trip_s if is_binding else max(2.75, 2 * round_trip_s)

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
     ONWARD_PROTOCOL,
-    PADDED_PROTOCOL,
     RELAY_PREFIX,
     ROUTE_NODE,
     Banner,
@@ -62,12 +61,17 @@ def _direct_cluster(route: GatewayRoute, is_dns_logical: bool) -> Part:
     cluster = clusters.new_cluster(
         _direct_name(route), route.connect_timeout_s, for_servers=route.for_servers
     )
-    link_checks.check_addresses(
-        cluster, route.check_name, route.round_trip_ms, has_several=len(route.endpoints) > 1
+    clusters.limit_segments(cluster)
+    gateways = (checked_priority(route.endpoints),)
+    link_checks.add_check(
+        cluster,
+        route.check_name,
+        route.round_trip_ms,
+        gateways,
+        for_servers=route.for_servers,
+        is_only_route=True,
     )
-    return clusters.with_endpoints(
-        cluster, (checked_priority(route.endpoints),), is_dns_logical=is_dns_logical
-    )
+    return clusters.with_endpoints(cluster, gateways, is_dns_logical=is_dns_logical)
 
 
 def _direct_chains(route: GatewayRoute) -> list[bytes]:
@@ -106,7 +110,4 @@ def _response_chains(datacenter: str, routes: Sequence[GatewayRoute]) -> Iterabl
     if names := [f"{ROUTE_NODE}.{route.cluster}" for route in routes if route.for_servers]:
         name = f"route-{len(names)}"  # or each new datacenter would leave a retired chain
         yield sni_chain(name, names, relays.reliable_banner(RELAY_PREFIX + datacenter))
-    text = Banner.READY.strip()
-    yield sni_chain("link", [relays.LINK_NAME], relays.reliable_banner(text))
-    padded = relays.reliable_banner(text, is_padded=True)
-    yield sni_chain("padded-link", [relays.LINK_NAME], padded, protocols=[PADDED_PROTOCOL])
+    yield sni_chain("link", [relays.LINK_NAME], relays.reliable_banner(Banner.READY.strip()))

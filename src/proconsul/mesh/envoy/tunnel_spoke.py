@@ -21,11 +21,8 @@ from proconsul.mesh.envoy.tunnels import TunnelPeer
 from proconsul.mesh.splicer_plan import LABEL_TLV, RelayGateway
 
 EXIT = "tunnel-exit"
-SEGMENT_BYTES_MAX = 1220
-"""Packets then fit the smallest MTU of IPv6. The SYN announces it, so it holds in both directions."""
 KEEPALIVE_IDLE_S = 120
 """The relay's more frequent probes already keep the entries of a NAT alive."""
-_TCP_MAXSEG = 2
 
 
 def dialling_listener(relay: TunnelPeer, path: str) -> Part:
@@ -61,9 +58,7 @@ def dialling_cluster(gateway: RelayGateway, tunnel_id: str) -> Part:
         circuit_breakers=clusters.circuit_breakers(),
         transport_socket=tunnels.calling(gateway.datacenter, tunnels.entrance_name(tunnel_id)),
     )
-    options = cluster.upstream_bind_config.socket_options
-    options.extend(clusters.dead_peer_options(idle_s=KEEPALIVE_IDLE_S))
-    options.add(level=clusters.IPPROTO_TCP, name=_TCP_MAXSEG, int_value=SEGMENT_BYTES_MAX)
+    cluster.upstream_bind_config.socket_options.extend(clusters.wan_options(KEEPALIVE_IDLE_S))
     endpoint = ClusterEndpoint(gateway.host, gateway.port)
     yield clusters.with_inline_endpoints(cluster, (Priority((endpoint,)),))
 

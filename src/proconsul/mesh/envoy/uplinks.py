@@ -27,6 +27,7 @@ class Uplink:
     connect_timeout_s: float
     round_trip_ms: int
     for_servers: bool
+    is_alert: bool
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -45,34 +46,32 @@ def uplink_clusters(uplink: Uplink, limits: Mapping[str, int] | None) -> Part:
     relays.mark_detours(fallback)
     yield clusters.with_inline_endpoints(fallback, uplink.relays)
     if len(uplink.relays) > 1:
-        yield from _several_relays(uplink, *checked)
+        yield from _checked(uplink, checked[0], uplink.relays[:-1], is_last=False)
+        yield from _checked(uplink, checked[1], uplink.relays[-1:], is_last=True)
     else:
-        yield from _only_relay(uplink, *checked)
+        yield from _checked(uplink, checked[0], uplink.relays, is_last=False)
 
 
 def _new_member(name: str, uplink: Uplink, limits: Mapping[str, int] | None) -> Cluster:
     cluster = clusters.new_cluster(name, uplink.connect_timeout_s, for_servers=uplink.for_servers)
+    clusters.limit_segments(cluster)
     if not uplink.for_servers:
         clusters.set_limits(cluster, Settings(limits))
     return cluster
 
 
-def _only_relay(uplink: Uplink, cluster: Cluster) -> Part:
-    relays.mark_detours(cluster)
-    link_checks.check_gateways(cluster, relays.LINK_NAME, uplink.round_trip_ms)
-    return clusters.with_endpoints(cluster, uplink.relays)
-
-
-def _several_relays(uplink: Uplink, earlier: Cluster, last: Cluster) -> Part:
-    """No working relay could replace the last. Its slow checks show whether it accepts two headers."""
-    relays.mark_detours(earlier, marks=2)
-    link_checks.check_routes(
-        earlier, relays.LINK_NAME, uplink.round_trip_ms, for_servers=uplink.for_servers
+def _checked(
+    uplink: Uplink, cluster: Cluster, hops: tuple[Priority, ...], *, is_last: bool
+) -> Part:
+    """No working relay could replace the last of several. Its checks show whether it accepts two headers."""
+    relays.mark_detours(cluster, marks=min(len(uplink.relays), 2))
+    link_checks.add_check(
+        cluster,
+        relays.LINK_NAME,
+        uplink.round_trip_ms,
+        hops,
+        for_servers=uplink.for_servers,
+        is_alert=uplink.is_alert and not is_last,
+        is_only_route=is_last,
     )
-    yield from clusters.with_endpoints(earlier, uplink.relays[:-1])
-    relays.mark_detours(last, marks=2)
-    has_several = len(uplink.relays[-1].endpoints) > 1
-    link_checks.check_addresses(
-        last, relays.LINK_NAME, uplink.round_trip_ms, has_several=has_several
-    )
-    yield from clusters.with_endpoints(last, uplink.relays[-1:])
+    return clusters.with_endpoints(cluster, hops)

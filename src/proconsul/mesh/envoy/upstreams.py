@@ -316,6 +316,8 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
             yield assignment(name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    if wanted.peer or any(row.is_remote and not row.has_local_endpoints for row in targets):
+        clusters.limit_segments(cluster)
     cluster.alt_stat_name = wanted.statistics
     balance_cluster(cluster, wanted.balancer)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances

@@ -1,4 +1,4 @@
-"""The queries about the links to other datacenters, from which timeouts follow (ADR 50)."""
+"""The queries about the links to other datacenters, from which timeouts and checks follow (ADR 50)."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass
 
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import INTERVAL_S, slowest_route_ms
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN, TUNNEL_ROUND_TRIP_MS_MIN
@@ -38,6 +39,17 @@ async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
         await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
         return query.value or {}
     return response.steps_ms or {}
+
+
+async def link_report(query: ProxyQuery) -> LinkReport:
+    """Returns a server's view of its links. Older servers have none, so Envoy's checks decide alone."""
+    query.make_optional()
+    try:
+        report = await query.next(methods.INTERNAL_LINKS, DCSpecificRequest())
+    except UnknownMethodError:
+        await asyncio.sleep(UNKNOWN_METHOD_S if query.value == LinkReport() else 0)
+        return LinkReport()
+    return LinkReport(suspected=report.suspected, avoided=report.avoided)
 
 
 async def indirect_routes(query: ProxyQuery) -> dict[str, SidecarRoute]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.federation.branch_gateways import BRANCH_GATEWAYS_MAX
+from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import slowest_route_ms
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
@@ -53,7 +54,7 @@ from proconsul.mesh.proxycfg.destinations import (
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import collect_exports
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
-from proconsul.mesh.proxycfg.links import round_trips_ms
+from proconsul.mesh.proxycfg.links import link_report, round_trips_ms
 from proconsul.mesh.proxycfg.mesh_instances import (
     Group,
     MeshInstances,
@@ -110,6 +111,8 @@ def mesh_gateway_snapshot(
         )
     sources = (yield from federation_sources(gateway, agent, inputs)) if datacenters else Sources()
     steps_ms = inputs.get_section("the round trips", round_trips_ms) if datacenters else None
+    has_detours = any(len(row.next_hops) > 1 for row in datacenters.values())
+    links = inputs.get_section("the links", link_report) if has_detours else None
     has_branches = any(row.is_branch for row in datacenters.values())
     own = (yield from own_addresses(gateway, inputs)) if has_branches else OwnAddresses()
     of_member = partial(permitted, GATEWAYS)
@@ -124,7 +127,12 @@ def mesh_gateway_snapshot(
         trust_domain=trust.domain,
         binds=binds_of(gateway),
         datacenters=tuple(
-            _remote(row, of_branch if row.is_branch else of_member, steps_ms or {})
+            _remote(
+                row,
+                of_branch if row.is_branch else of_member,
+                steps_ms or {},
+                links or LinkReport(),
+            )
             for row in datacenters.values()
         ),
         servers=servers,
@@ -162,12 +170,15 @@ def _remote(
     datacenter: RemoteDatacenter,
     permitted: Callable[[Endpoints], Endpoints],
     steps_ms: Mapping[str, int],
+    links: LinkReport,
 ) -> RemoteDatacenter:
     return dataclasses.replace(
         datacenter,
         gateways=permitted(datacenter.gateways),
         server_gateways=permitted(datacenter.server_gateways),
         round_trip_ms=slowest_route_ms(steps_ms, datacenter.name, datacenter.next_hops),
+        is_suspected=datacenter.name in links.suspected,
+        avoided_relays=(links.avoided or {}).get(datacenter.name, ()),
     )
 
 

@@ -15,8 +15,6 @@ from functools import partial
 
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
-    PADDED_PROTOCOL,
-    PADDING_BYTES,
     Banner,
 )
 from proconsul.mesh.splicer import legacy, protocol, sockets
@@ -148,5 +146,5 @@ class StandIn:
 
 async def _pass_check(check: BareSocket) -> None:
     """Responds in the site's place, so that no health check costs it a connection."""
-    is_padded = PADDED_PROTOCOL.encode() in await check.read(HELLO_BYTES_MAX)
-    check.send(b"." * PADDING_BYTES * is_padded + Banner.READY.encode())
+    await check.read(HELLO_BYTES_MAX)
+    check.send(Banner.READY.encode())

@@ -124,6 +124,8 @@ class PooledConnection:
         self._idle_streams_max = idle_streams_max
         self.calls = 0
         """The number of calls in progress."""
+        self.short_calls = 0
+        """How many of them are no blocking queries."""
         self.last_used = now
         """When the last call ended."""
         self.loop = asyncio.get_running_loop()
@@ -186,13 +188,15 @@ class PooledConnection:
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
         A call with a `meter` is never batched.
         """
+        is_short = deadline <= self.loop.time() + BATCHED_S_MAX
         self.calls += 1
+        self.short_calls += is_short
         self.called.set()
         client: RpcClientStream[YamuxStream] | None = None
         healthy = False
         try:
-            is_short = meter is None and deadline <= self.loop.time() + BATCHED_S_MAX
-            if outcome is None and is_short and self.batch and self.batch.accepts(body):
+            may_batch = is_short and meter is None
+            if outcome is None and may_batch and self.batch and self.batch.accepts(body):
                 outcome = await self.batch.call(method, body, deadline)
             if isinstance(outcome, bytes):
                 return outcome
@@ -220,6 +224,7 @@ class PooledConnection:
             raise
         finally:
             self.calls -= 1
+            self.short_calls -= is_short
             self.last_used = self.loop.time()
             del outcome  # an error refers to this frame, which would form a cycle
             if client is not None:

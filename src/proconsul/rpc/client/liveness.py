@@ -16,8 +16,11 @@ from proconsul.rpc.client.connection import PooledConnection
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 
-QUIET_S = 1.75
-"""While calls wait, a connection is checked after this much silence. Each new call starts a check, too."""
+QUIET_S = 20.0
+"""While blocking queries wait, a connection is checked after this much silence. Each new call starts a
+check, too."""
+AWAITED_QUIET_S = 1.75
+"""The same while any other call waits."""
 RESPONSE_S = 0.25
 """A check sends no ping if something arrives within this time."""
 PING_TIMEOUT_S = 30.0
@@ -35,20 +38,31 @@ async def watch(connection: PooledConnection, dial: Dial) -> PooledConnection | 
     clock = asyncio.get_running_loop().time
     session.probe(PING_TIMEOUT_S)  # measures the round-trip time
     while not session.closed:
+        quiet_s = _quiet_s(connection)
         timeout_s = (
-            session.core.heard_at + QUIET_S - clock() if connection.calls else PING_TIMEOUT_S
+            session.core.heard_at + quiet_s - clock() if connection.calls else PING_TIMEOUT_S
         )
-        await wait_for_event(connection.called, max(0.0, timeout_s))
+        is_called = await wait_for_event(connection.called, max(0.0, timeout_s))
         connection.called.clear()
         heard_at = session.core.heard_at
         await asyncio.sleep(RESPONSE_S)
-        if session.closed or not connection.calls or session.core.heard_at != heard_at:
+        is_due = is_called or clock() - heard_at >= _quiet_s(connection)
+        if (
+            session.closed
+            or not connection.calls
+            or session.core.heard_at != heard_at
+            or not is_due
+        ):
             continue
         session.probe(PING_TIMEOUT_S)
         while await session.stays_silent(heard_at, 2 * _retransmission_s(connection)):
             if (replacement := await _try_second(connection, heard_at, dial)) is not None:
                 return replacement
     return None
+
+
+def _quiet_s(connection: PooledConnection) -> float:
+    return AWAITED_QUIET_S if connection.short_calls else QUIET_S
 
 
 async def _try_second(

@@ -194,6 +194,11 @@ class ConnectionPool:
         connection.batch.send(method, read.body, read.etag, deadline, received)
         return True
 
+    def established(self, to: Destination) -> PooledConnection | None:
+        """Returns the connection for new calls to a server, if it has carried a response."""
+        connection = self._connections.get((to, 0))
+        return connection if connection and connection.usable and not connection.refusals else None
+
     async def ping(self, to: Destination, deadline: float) -> bool:
         """Returns True if the server answers `Status.Ping` before `deadline`."""
         try:

@@ -9,6 +9,7 @@ from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery, EdgeSummary
+from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import RoundTrips
 from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.mesh import requests as mr
@@ -47,6 +48,8 @@ INTERNAL_SERVICE_GATEWAYS = Method("Internal.ServiceGateways",
     o.ServiceSpecificRequest, c.IndexedCheckServiceNodes)
 INTERNAL_ROUND_TRIPS = Method("Internal.RoundTrips", o.DCSpecificRequest, RoundTrips,
     branch=BranchAccess("Learns the round-trip times from there to the other datacenters."))
+INTERNAL_LINKS = Method("Internal.Links", o.DCSpecificRequest, LinkReport, is_synchronous=False,
+    branch=BranchAccess("Learns which datacenters a relay does not reach while it has lost another relay."))
 INTERNAL_NEAREST_DATACENTERS = Method("Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor])
 
 EDGE_DESCRIBE = Method("Edge.Describe", EdgeQuery, EdgeSummary,

@@ -157,6 +157,8 @@ class SessionCore:
         self._out: list[bytes] = []
         self._events: list[YamuxEvent] = []
         self._ping_value = 0
+        self.round_trips_s: tuple[float, ...] = ()
+        """The times of the last three pings."""
         self._ping_sent_at: float | None = None
         self._ping_deadline: float | None = None
         self._next_keepalive = now + config.keepalive_interval_s
@@ -463,9 +465,12 @@ class SessionCore:
     def _handle_ping(self, header: wire.FrameHeader, now: float) -> None:
         if header.flags & wire.SYN:
             self._frame(wire.PING, wire.ACK, 0, header.length)
+            if self._peer_parity and self.round_trips_s:  # The client's pings serve both ends.
+                self._next_keepalive = now + self.config.keepalive_interval_s
         elif self._ping_sent_at is not None and header.length == self._ping_value:
             sample_s = now - self._ping_sent_at
             self.round_trip_s = min(sample_s, self.round_trip_s or sample_s)
+            self.round_trips_s = (*self.round_trips_s[-2:], sample_s)
             self._ping_sent_at = self._ping_deadline = None
             self._next_keepalive = now + self.config.keepalive_interval_s
 

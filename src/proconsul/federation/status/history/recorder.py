@@ -18,18 +18,13 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.coverage import EVERYWHERE, neighbours
 from proconsul.federation.status.history.files import HistoryFile
-from proconsul.rpc.routing.outages import SERVERS_MAX
-from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.federation.transport.links import GRACE_S, LinkMonitor
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 
 SAMPLE_S = 1.0
-PING_INTERVAL_S = 10.0
-FAILING_INTERVAL_S = 3.0
-PING_TIMEOUT_S = 3.0
-GRACE_S = 15.0
-"""For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
 FORGET_S = 72 * 3600.0
 """How long a datacenter is kept that only the file knows. Gossip keeps failed servers for as long."""
 MEMBERS_MAX = 16
@@ -47,7 +42,11 @@ class Recorder:
     """One server's history."""
 
     def __init__(
-        self, context: ServerContext, network: ServerNetwork, routes: ServerRoutes
+        self,
+        context: ServerContext,
+        network: ServerNetwork,
+        routes: ServerRoutes,
+        monitor: LinkMonitor,
     ) -> None:
         self._context = context
         self._network = network
@@ -59,10 +58,11 @@ class Recorder:
         self._changes: list[h.Change] = []
         self._states: dict[h.Track, tuple[str, str] | None] = {}
         """State and detail of the live tracks. None if it was not observed since the start."""
-        self._links: dict[str, bool] = {}
+        self._monitor = monitor
+        self._links = monitor.works
         self._unconfirmed: set[str] = set()
         """The datacenters of the file that neither gossip nor the state has named since the start."""
-        self.last_seen: dict[str, float] = {}
+        self.last_seen = monitor.last_seen
         """When each neighbour last responded, in Unix seconds."""
 
     def report(self) -> h.ServerHistory:
@@ -124,20 +124,13 @@ class Recorder:
         if not self._changes:
             await self._load()
         started = self._clock()
-        probes: dict[str, asyncio.Task[None]] = {}
         async with TaskScope("links") as scope:
             while True:
                 primary = self._context.config.identity.primary_datacenter
                 roles = self._context.membership.roles
                 allowed = EVERYWHERE.select(roles, self._here, primary, self.datacenters())
                 names = neighbours(roles.topology, self._here, primary, allowed)
-                for name in names - probes.keys():
-                    probes[name] = scope.spawn(name, self._probe_link(name))
-                for name in probes.keys() - names:
-                    probes.pop(name).cancel()
-                    self._links.pop(name, None)
-                for name in self.last_seen.keys() - names:
-                    del self.last_seen[name]
+                self._monitor.update(scope, names)
                 self._sample(names, is_starting=self._clock() - started < GRACE_S)
                 self._publish_absences()
                 await self._file.save(Saved(self._changes, self.last_seen))
@@ -217,29 +210,6 @@ class Recorder:
     def _is_alive(self, server: ServerMeta) -> bool:
         member = self._network.gossip.verified_lan.member(server.name)
         return member is not None and member.status.name == "ALIVE"
-
-    async def _probe_link(self, name: str) -> None:
-        """Pings one server. The link fails if neither that one nor a second round to several responds."""
-        started = self._clock()
-        outages = self._routes.outages
-        while True:
-            works = await self._responds(name, 1) or await self._responds(name, SERVERS_MAX)
-            if works:
-                self.last_seen[name] = self._unix_s()
-            if works or name in self._links or self._clock() - started > GRACE_S:
-                self._links[name] = works
-            is_normal = works or self._context.membership.roles.reachability(name).often_offline
-            due = self._clock() + (PING_INTERVAL_S if is_normal else FAILING_INTERVAL_S)
-            while self._clock() < due:
-                await asyncio.sleep(SAMPLE_S)
-                if works and outages.error(name):  # other calls have noticed a failure
-                    break
-
-    async def _responds(self, datacenter: str, servers_max: int) -> bool:
-        servers = self._routes.servers(datacenter)[:servers_max]
-        ping = self._network.connections.is_responsive
-        deadline = self._clock() + PING_TIMEOUT_S
-        return any(await run_concurrently("pings", (ping(to, deadline) for to in servers)))
 
     def _unix_s(self) -> float:
         return round(self._context.unix_ns() / 1e9, 3)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import itertools
 import logging
 from collections.abc import Iterable
 
@@ -35,6 +36,8 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.federation")
 
 EXCHANGE_S = 10.0
+IDLE_ROUNDS = 5
+"""While our own list stays the same, only one of so many rounds asks the primary."""
 PUBLIC_READ_S = 60.0
 """A list that no exchange has confirmed for this long is read without a token."""
 READ_TIMEOUT_S = 10.0
@@ -113,7 +116,7 @@ class ServiceNames:
     async def run(self) -> None:
         """Loads the file, and keeps the lists current until it is cancelled."""
         self.lists = (await self._file.load() or {}) | self.lists
-        while True:
+        for number in itertools.count():
             await asyncio.sleep(EXCHANGE_S)
             if not self._routes.heard_from_leader():
                 continue
@@ -125,10 +128,15 @@ class ServiceNames:
                 self._file.is_outdated = True
             hubs = self._hubs()
             self._in_sync = {hub: last for hub, last in self._in_sync.items() if hub in hubs}
-            await run_concurrently("exchange", map(self._exchange, hubs))
+            due = [hub for hub in hubs if not (number % IDLE_ROUNDS and self._has_our_list(hub))]
+            await run_concurrently("exchange", map(self._exchange, due))
             for name in filter(self._needs_public_read, names):
                 await self._read_public(name)
             await self._file.save(self.lists)
+
+    def _has_our_list(self, hub: Destination) -> bool:
+        last = self._in_sync.get(hub)
+        return last is not None and last.digests.get(self._context.datacenter) == self._own().digest
 
     def _own(self) -> NameList:
         store = self._context.store
@@ -174,14 +182,14 @@ class ServiceNames:
     async def _fetch(self, hub: Destination, request: NameExchange) -> NameUpdates:
         """Compares versions first, so that an idle exchange does not grow with the datacenters."""
         method = methods.FEDERATION_SERVICE_NAMES
-        if last := self._in_sync.get(hub):
+        if (last := self._in_sync.get(hub)) and last.version:
             here = request.source_datacenter
             brief = replace(request, digests={here: request.digests[here]}, version=last.version)
             if (await self._call(hub, method, brief)).version == last.version:
                 return last
             self._in_sync.pop(hub, None)
         updates = await self._call(hub, method, request)
-        if updates.version and not updates.lists:
+        if not updates.lists:
             self._in_sync[hub] = updates
         return updates
 

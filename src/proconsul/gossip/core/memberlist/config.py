@@ -45,6 +45,8 @@ class MemberlistConfig(Struct, frozen=True, kw_only=True):
     push_pull_interval_s: float = 30.0
     """The interval up to 32 nodes. It grows with each doubling beyond. 0 turns push/pull off."""
     probe_interval_s: float = 1.0
+    slows_when_calm: bool = False
+    """True makes probes and push/pull rarer while there are no rumours. Timeouts stay the same."""
     probe_timeout_s: float = 0.5
     disable_tcp_pings: Callable[[str], bool] | None = None
     """(node name) -> True if the node must not be pinged over a stream when datagrams fail."""
@@ -135,6 +137,7 @@ def wan_config(name: str, advertise: tuple[str, int]) -> MemberlistConfig:
         push_pull_interval_s=60.0,
         probe_timeout_s=3.0,
         probe_interval_s=5.0,
+        slows_when_calm=True,
         gossip_nodes=4,
         gossip_interval_s=0.5,
         gossip_to_the_dead_s=60.0,

@@ -45,6 +45,10 @@ from proconsul.wire.memberlist import (
 from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import unwrap_packet
 
+CALM_AFTER_S = 120.0
+CALM_PROBE_TICKS = 4
+CALM_PUSH_PULL_TICKS = 10
+"""After `CALM_AFTER_S` without a rumour, a pool with `slows_when_calm` uses only one of so many ticks."""
 _SCALE_THRESHOLD = 32
 OVERLAY_ROWS_PER_INTERVAL = 8
 """With an overlay, the interval of push/pull grows with the table, so that its bandwidth is constant."""
@@ -84,6 +88,9 @@ class Memberlist:
         self._now = 0.0
         self._gossip_at: float | None = None
         """The earliest time for the next round of gossip; None while a timer for it is set."""
+        self._rumour_at = 0.0
+        self._probe_ticks = 0
+        self._push_pull_ticks = 0
         self._started = False
         self._throttle = Throttle()
         self._left = False
@@ -162,6 +169,7 @@ class Memberlist:
         if self._started:
             return
         self._started = True
+        self._rumour_at = now
         self._membership.announce(now)
         config = self.config
         draw = self._rng.random
@@ -348,7 +356,13 @@ class Memberlist:
 
     def _tick_probe(self, now: float) -> None:
         self._timers.add(now + self.config.probe_interval_s, self._tick_probe)
-        self._prober.tick(now)
+        self._probe_ticks += 1
+        if not (self._is_calm(now) and self._probe_ticks % CALM_PROBE_TICKS):
+            self._prober.tick(now)
+
+    def _is_calm(self, now: float) -> bool:
+        is_quiet = now - self._rumour_at > CALM_AFTER_S and not self.health_score
+        return self.config.slows_when_calm and is_quiet
 
     def _plan_gossip(self) -> None:
         """Plans a round only if there are rumours, because waking up is most of an idle agent's work."""
@@ -363,6 +377,7 @@ class Memberlist:
 
     def _tick_gossip(self, now: float) -> None:
         self._gossip_at = now + self.config.gossip_interval_s
+        self._rumour_at = now
         self._packets.gossip(self._gossip_targets)
 
     def _gossip_targets(self) -> list[GossipNode]:
@@ -412,6 +427,9 @@ class Memberlist:
             scale = math.ceil(len(self.nodes) / OVERLAY_ROWS_PER_INTERVAL)
         interval_s = self.config.push_pull_interval_s * scale
         self._timers.add(now + interval_s, self._tick_push_pull)
+        self._push_pull_ticks += 1
+        if self._is_calm(now) and self._push_pull_ticks % CALM_PUSH_PULL_TICKS:
+            return
         me = self.config.name
         peers = self._membership.random_nodes(
             1, lambda node: node.state is NodeState.ALIVE and node.name != me

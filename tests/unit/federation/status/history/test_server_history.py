@@ -16,6 +16,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.history import endpoints, recorder, service_names
 from proconsul.federation.status.history.files import HistoryFile
+from proconsul.federation.transport import links
 from proconsul.rpc import methods
 from tests.support.promotion_support import MASTER, Federation, federation
 from tests.support.waiting import until
@@ -23,8 +24,9 @@ from tests.support.waiting import until
 
 @pytest.fixture(autouse=True)
 def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SAMPLE_S", "PING_INTERVAL_S", "FAILING_INTERVAL_S"):
-        monkeypatch.setattr(recorder, name, 0.05)
+    for name in ("POLL_S", "QUIET_S", "FAILING_INTERVAL_S"):
+        monkeypatch.setattr(links, name, 0.05)
+    monkeypatch.setattr(recorder, "SAMPLE_S", 0.05)
     monkeypatch.setattr(endpoints, "SAMPLE_S", 0.0)
     monkeypatch.setattr(service_names, "EXCHANGE_S", 0.05)
 

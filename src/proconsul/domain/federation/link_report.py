@@ -1,0 +1,31 @@
+"""What a server tells gateways and spokes about its links to other datacenters (ADR 82)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from proconsul.domain.options import QueryMeta
+
+
+class LinkReport(QueryMeta, frozen=True):
+    """The response to `Internal.Links`. `index` is a checksum, so that any server can continue a query."""
+
+    suspected: tuple[str, ...] = ()
+    """The datacenters whose routes our gateways should check now, and often."""
+    unreachable: tuple[str, ...] = ()
+    """At a relay: the datacenters that it does not reach, but that another relay may reach."""
+    avoided: dict[str, tuple[str, ...]] | None = None
+    """The relays that our gateways should try last, by destination."""
+
+
+def avoided_relays(unreachable: Mapping[str, Collection[str]]) -> dict[str, tuple[str, ...]]:
+    """Returns the relays that have lost a destination, unless all have.
+
+    `unreachable` has the report of each relay that responds to us.
+    """
+    avoided = {}
+    for name in sorted({name for names in unreachable.values() for name in names}):
+        relays = tuple(relay for relay, names in unreachable.items() if name in names)
+        if len(relays) < len(unreachable):
+            avoided[name] = relays
+    return avoided

@@ -1,0 +1,234 @@
+"""One signal for each link: whether a neighbouring datacenter responds to this server (ADR 82).
+
+The history and the status read it. Gateways get it as a `LinkReport`, since their own checks are rare.
+Nothing is stored, and a suspicion closes no connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import zlib
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.federation.link_report import LinkReport, avoided_relays
+from proconsul.domain.federation.topology import Topology
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.blocking import wait_s
+from proconsul.rpc.client.liveness import QUIET_S
+from proconsul.rpc.routing.outages import SERVERS_MAX
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+DETOUR_QUIET_S = 6.0
+"""A link that has a detour is pinged after this much silence, and any other after `QUIET_S`."""
+FAILING_INTERVAL_S = 3.0
+PING_TIMEOUT_S = 3.0
+POLL_S = 1.0
+LEAD_S = 0.25
+"""A relay must respond this much earlier than a link under suspicion."""
+GRACE_S = 15.0
+"""For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
+SUSPICION_S = 120.0
+"""A suspicion outlasts its cause by this time, so that a flapping link changes the gateways only once."""
+REPORT_WAIT_S = 600
+"""How long a query for a relay's report blocks, and how often a relay of an older release is asked."""
+
+
+class LinkMonitor:
+    """`detoured` is a live view of the datacenters to which our servers take a detour."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        network: ServerNetwork,
+        routes: ServerRoutes,
+        detoured: Collection[str],
+    ) -> None:
+        self._context = context
+        self._network = network
+        self._routes = routes
+        self._detoured = detoured
+        self._clock = asyncio.get_running_loop().time
+        self._watches: dict[str, asyncio.Task[None]] = {}
+        self._suspected_at: dict[str, float] = {}
+        self._unreachable: dict[str, frozenset[str]] = {}
+        """The last report of each relay."""
+        self._report = _with_index(LinkReport())
+        self._changed = Signal()
+        self.works: dict[str, bool] = {}
+        """The verdict on each neighbour. A new one has none until it responds, or for `GRACE_S`."""
+        self.last_seen: dict[str, float] = {}
+        """When each neighbour last responded, in Unix seconds."""
+
+    def update(self, scope: TaskScope, neighbours: set[str]) -> None:
+        """Watches exactly these datacenters in `scope`, and renews the report. Call it every second."""
+        for name in neighbours:
+            if name not in self._watches or self._watches[name].done():
+                self._watches[name] = scope.spawn(name, self._watch(name))
+        for name in self._watches.keys() - neighbours:
+            self._watches.pop(name).cancel()
+            self.works.pop(name, None)
+        for name in self.last_seen.keys() - neighbours:
+            del self.last_seen[name]
+        self._publish()
+
+    async def report(self, request: DCSpecificRequest, call: Call) -> LinkReport:
+        """`Internal.Links`, a blocking query. Like the coordinates, it needs no permission."""
+        context = self._context
+        deadline = self._clock() + wait_s(
+            request.max_query_time_ns, context.blocking_limits, context.rng
+        )
+        while True:
+            report = self._report
+            if call.branch:
+                report = _with_index(LinkReport(unreachable=report.unreachable))
+            is_new = report.index != request.min_query_index
+            if is_new or not await self._changed.wait(deadline - self._clock()):
+                return report
+
+    async def follow_relays(self) -> None:
+        """Keeps the relays' reports current while we have a choice among them, until it is cancelled."""
+        membership = self._context.membership
+        while True:
+            topology = membership.current.roles.topology
+            has_choice = (
+                len(topology.relays) > 1 and self._context.datacenter not in topology.relays
+            )
+            async with TaskScope("relays") as scope:
+                for relay in topology.relays if has_choice and topology.spokes else ():
+                    _ = scope.spawn(relay, self._follow_relay(relay))
+                while _choices(membership.current.roles.topology) == _choices(topology):
+                    await membership.next_change(membership.current)
+            self._unreachable.clear()
+
+    async def _follow_relay(self, relay: str) -> None:
+        first = DCSpecificRequest(
+            datacenter=relay, allow_stale=True, max_query_time_ns=REPORT_WAIT_S * 10**9
+        )
+        report = LinkReport()
+        while True:
+            request = replace(first, min_query_index=report.index)
+            pause_s = POLL_S
+            try:
+                report = await self._context.call_datacenter(methods.INTERNAL_LINKS, relay, request)
+            except (ProconsulError, TimeoutError) as error:
+                log.debug("failed to read a relay's links: relay=%s error=%s", relay, error)
+                report = LinkReport()
+                is_older = isinstance(error, UnknownMethodError | PermissionDeniedError)
+                pause_s = REPORT_WAIT_S if is_older else FAILING_INTERVAL_S
+            self._unreachable[relay] = frozenset(report.unreachable)
+            self._publish()
+            await asyncio.sleep(pause_s)
+
+    async def _watch(self, name: str) -> None:
+        started = self._clock()
+        while True:
+            quiet_s = 0 if self._routes.outages.error(name) else self._quiet_s(name)
+            works = await self._is_alive(name, quiet_s) or await self._examine(name)
+            if works or name in self.works or self._clock() - started > GRACE_S:
+                self.works[name] = works
+            if works:
+                silence_s = min(self._silence_s(name), quiet_s)
+                self.last_seen[name] = round(self._context.unix_ns() / 1e9 - silence_s, 3)
+                await asyncio.sleep(POLL_S)
+            else:
+                is_normal = self._context.membership.roles.reachability(name).often_offline
+                await asyncio.sleep(QUIET_S / 2 if is_normal else FAILING_INTERVAL_S)
+
+    def _other_hops(self, name: str) -> list[str]:
+        here = self._context.datacenter
+        relays = self._context.membership.roles.topology.relays
+        return [relay for relay in relays if relay not in (here, name)]
+
+    def _quiet_s(self, name: str) -> float:
+        """The link between two relays decides whether they report, so it is as urgent as a detour."""
+        relays = self._context.membership.roles.topology.relays
+        return DETOUR_QUIET_S if len(relays) > 1 or self._other_hops(name) else QUIET_S
+
+    def _silence_s(self, name: str) -> float:
+        return min(map(self._network.pings.silence_s, self._routes.servers(name)), default=0.0)
+
+    async def _is_alive(self, name: str, quiet_s: float = 0.0) -> bool:
+        """Asks the server that was heard last."""
+        pings = self._network.pings
+        to = min(self._routes.servers(name), key=pings.silence_s, default=None)
+        return to is not None and await pings.is_alive(to, self._clock() + PING_TIMEOUT_S, quiet_s)
+
+    async def _examine(self, name: str) -> bool:
+        """Returns True if any of several servers responds to a call."""
+        call = self._network.connections.is_responsive
+        deadline = self._clock() + PING_TIMEOUT_S
+        servers = self._routes.servers(name)[:SERVERS_MAX]
+        async with TaskScope("examine") as scope:
+            if name in self._suspected_at:
+                self._suspected_at[name] = self._clock()
+            elif name in self.works:
+                for relay in self._other_hops(name):
+                    _ = scope.spawn(relay, self._compare(name, relay))
+            if any(await run_concurrently("pings", (call(to, deadline) for to in servers))):
+                return True
+            await scope.join(PING_TIMEOUT_S)
+        return False
+
+    async def _compare(self, name: str, relay: str) -> None:
+        """Suspects a link only if a relay responds meanwhile. Our own overload delays both alike."""
+        started = self._clock()
+        if await self._is_alive(relay):
+            await asyncio.sleep(LEAD_S)
+            if self._silence_s(name) > self._clock() - started:
+                self._suspected_at[name] = self._clock()
+                self._publish()
+
+    def _publish(self) -> None:
+        now = self._clock()
+        detoured = dict.fromkeys(self.works.keys() & self._detoured, now)
+        recent = {name: at for name, at in self._suspected_at.items() if now - at < SUSPICION_S}
+        self._suspected_at = recent | detoured
+        reports = {name: lost for name, lost in self._unreachable.items() if self.works.get(name)}
+        report = _with_index(
+            LinkReport(
+                suspected=tuple(sorted(self._suspected_at)),
+                unreachable=self._lost_as_relay(),
+                avoided=avoided_relays(dict(sorted(reports.items()))) or None,
+            )
+        )
+        if report != self._report:
+            self._report = report
+            self._changed.fire()
+
+    def _lost_as_relay(self) -> tuple[str, ...]:
+        """While we reach all other relays directly, our own detours lead wherever they do."""
+        relays = self._context.membership.roles.topology.relays
+        silent = {name for name, works in self.works.items() if not works}
+        if self._context.datacenter in relays and {*silent, *self._detoured}.intersection(relays):
+            return tuple(sorted(silent.difference(relays)))
+        return ()
+
+
+def link_reports(monitor: LinkMonitor) -> Subsystem:
+    """`Internal.Links`, and the loop that reads it from the relays."""
+    return Subsystem(
+        [Endpoint(methods.INTERNAL_LINKS, Cost.POINT, monitor.report)],
+        loops={"relays-links": monitor.follow_relays},
+    )
+
+
+def _choices(topology: Topology) -> tuple[tuple[str, ...], bool]:
+    return topology.relays, bool(topology.spokes)
+
+
+def _with_index(report: LinkReport) -> LinkReport:
+    return replace(report, index=2 + zlib.crc32(repr(report).encode()))
