@@ -18,7 +18,8 @@ from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 
-INTERVAL_S_MIN = 20.0
+FIRST_S = 20.0
+INTERVAL_S_MIN = 120.0
 INTERVAL_S_PER_SITE = 1.0
 """The relay's response grows with the sites, so the interval does too."""
 
@@ -55,7 +56,9 @@ class DistantSites:
         """Keeps the relay's measurements current, until it is cancelled."""
         while True:
             sites = len(self._from_relay_ms)
-            await asyncio.sleep(max(INTERVAL_S_MIN, sites * INTERVAL_S_PER_SITE))
+            knows_all = self._relay and self._context.distant.issubset(self._from_relay_ms)
+            shortest_s = INTERVAL_S_MIN if knows_all else FIRST_S
+            await asyncio.sleep(max(shortest_s, sites * INTERVAL_S_PER_SITE))
             if self._context.distant:
                 await self._fetch_round_trips()
 

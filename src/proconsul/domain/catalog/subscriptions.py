@@ -15,6 +15,7 @@ VIEWS_MAX = 4096
 """The most views of one client agent."""
 VIEW_BYTES_MAX = 16 << 20
 """The largest encoded event. Larger results are read by ordinary RPCs."""
+IDLE_HEARTBEAT_S = 45.0
 HEARTBEAT_S_MIN = 1.0
 HEARTBEAT_S_MAX = 15.0
 UNSUPPORTED = "rpc: can't find service Subscription"
@@ -48,6 +49,8 @@ class ChannelRequest(QueryOptions, frozen=True, gc=False):
     subscribe: list[ViewRequest] | None = None
     unsubscribe: list[Int64] | None = None
     prefers_leader: bool = False
+    is_idle: bool | UnsetType = UNSET
+    """True asks for `IDLE_HEARTBEAT_S` from the next poll on. Release 0.2.0 ignores it."""
 
 
 class ViewOp(IntEnum):

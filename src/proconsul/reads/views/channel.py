@@ -52,6 +52,9 @@ OPENS_PER_S = 200
 STABLE_S = 10.0
 """Only a channel that has worked this long resets the backoff, because opening it is the expensive part."""
 
+IDLE_AFTER_S = 60.0
+"""A channel to another datacenter asks for rare heartbeats once only stale watches have used it this long."""
+
 BUSY_AGE_NS = 30 * 10**9
 """A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
 
@@ -77,6 +80,8 @@ class ViewChannel:
         send: SendToServer,
         memory: ByteBudget[View],
         members: Callable[[], int],
+        *,
+        is_remote: bool = False,
     ) -> None:
         """`members()` returns the number of agents in the local datacenter."""
         self._members = members
@@ -104,6 +109,17 @@ class ViewChannel:
         self._current_at = 0.0
         """The live views have all changes that the leader had sent to the server by this time."""
         self._late_at = -math.inf
+        self._is_remote = is_remote
+        self._read_at = self._clock()
+        self._is_idle = False
+
+    def admit_read(self) -> bool:
+        """Notes a read that does not wait. Returns False until heartbeats are frequent enough to serve it.
+
+        Only a heartbeat shows that the server still responds, and that a local token is still valid.
+        """
+        self._read_at = self._clock()
+        return not self._is_idle
 
     def contact(self) -> tuple[bool, int] | None:
         """Returns whether the server knows a leader, and `age_ns`; None if its heartbeat is late."""
@@ -143,6 +159,7 @@ class ViewChannel:
             try:
                 error = await self._follow()
             finally:
+                self._is_idle = False
                 self._late_at = -math.inf
                 for view in self._by_id.values():
                     if view.is_live:
@@ -189,12 +206,15 @@ class ViewChannel:
             return done.pop().result()
 
     async def _poll(self, empty: s.ChannelRequest, opened: asyncio.Event) -> None:
-        empty = replace(empty, max_query_time_ns=int(s.HEARTBEAT_S_MAX * 1e9))
+        wait_s = s.IDLE_HEARTBEAT_S if self._is_remote else s.HEARTBEAT_S_MAX
+        empty = replace(empty, max_query_time_ns=int(wait_s * 1e9))
         request = await run_steps(self._with_changes(empty), internal=True)
         timeout_s = CALL_S
         for number in count(1):
             request = replace(request, min_query_index=number, prefers_leader=self.prefers_leader)
             sent = self._clock()
+            if self._is_remote and not self.prefers_leader and sent > self._read_at + IDLE_AFTER_S:
+                request = replace(request, is_idle=True)
             response = await self._send(methods.SUBSCRIPTION_POLL, request, sent + timeout_s)
             if not response.is_open or not self.views:
                 return
@@ -202,7 +222,7 @@ class ViewChannel:
             await run_steps(self._apply(response, sent), internal=True)
             heartbeat_s = response.heartbeat_ns / 1e9
             request = empty
-            timeout_s = heartbeat_s + max(SILENT_S, heartbeat_s)
+            timeout_s = heartbeat_s + min(max(SILENT_S, heartbeat_s), s.HEARTBEAT_S_MAX)
 
     async def _send_changes(self, empty: s.ChannelRequest, opened: asyncio.Event) -> None:
         await opened.wait()
@@ -245,6 +265,7 @@ class ViewChannel:
         server_at = min(sent + response.current_ns / 1e9, self._clock())
         self._current_at = server_at - response.last_contact_ns / 1e9
         self._late_at = server_at + response.heartbeat_ns / 1e9 + LATE_S
+        self._is_idle = response.heartbeat_ns / 1e9 > s.HEARTBEAT_S_MAX
         self.failures = 0
         self.is_refused = False
         if self.known_leader and not response.known_leader:

@@ -92,7 +92,7 @@ class HealthViews:
     def contact(self, datacenter: str) -> tuple[bool, int] | None:
         """Returns whether a leader is known and the age in nanoseconds, or None if views are not current."""
         channel = self._channels.get(datacenter or self._datacenter)
-        return None if channel is None else channel.contact()
+        return channel.contact() if channel is not None and channel.admit_read() else None
 
     def try_read(self, request: ServiceSpecificRequest) -> ViewResponse | None:
         """Returns the response to a stale read if a current view has it, and notes its dependencies."""
@@ -208,6 +208,8 @@ class HealthViews:
         datacenter = request.datacenter or self._datacenter
         key = ViewKey(request.service_name, request.connect, request.token, request.peer_name or "")
         channel = self._channels.get(datacenter)
+        if channel is not None and not request.min_query_index and not channel.admit_read():
+            return None
         if channel is not None and (view := channel.views.get(key)) is not None:
             view.idle_s = 0.0
             return channel, view
@@ -222,7 +224,13 @@ class HealthViews:
     def _open(self, datacenter: str) -> ViewChannel | None:
         if len(self._channels) >= DATACENTERS_MAX or self._scope.closed:
             return None
-        channel = ViewChannel(datacenter, self._send, self._memory, self._members)
+        channel = ViewChannel(
+            datacenter,
+            self._send,
+            self._memory,
+            self._members,
+            is_remote=datacenter != self._datacenter,
+        )
         self._channels[datacenter] = channel
 
         async def feed() -> None:

@@ -107,7 +107,7 @@ def _shortened(message: str) -> str:
 
 def _confined(method: Method, request: Any, response: Any, branch: str) -> Any:
     if isinstance(response, s.ChannelEvents):
-        heartbeat_ns = min(max(response.heartbeat_ns, 0), int(s.HEARTBEAT_S_MAX * 1e9))
+        heartbeat_ns = min(max(response.heartbeat_ns, 0), int(s.IDLE_HEARTBEAT_S * 1e9))
         events = [_event(event, branch) for event in response.events or ()]
         return replace(response, events=events, heartbeat_ns=heartbeat_ns, leader="")
     if isinstance(response, QueryMeta):

@@ -282,6 +282,8 @@ class Channels:
         now = channel.idle_since = self._clock()
         spread_s = len(self._channels) / HEARTBEATS_PER_S
         channel.heartbeat_s = min(max(spread_s, s.HEARTBEAT_S_MIN), s.HEARTBEAT_S_MAX)
+        if request.is_idle:
+            channel.heartbeat_s = s.IDLE_HEARTBEAT_S
         current_s = next(iter(channel.pending.values()), now) - arrived
         times_ns = int(current_s * 1e9), int(channel.heartbeat_s * 1e9)
         leader = self._routes.leader() if request.prefers_leader else None

@@ -22,6 +22,7 @@ async def test_connections_leave_a_detour_that_began_after_the_repair_and_that_n
     monitor = routes.RouteMonitor(context, locator, retired.append)
     for hop, expected in (("z", ["z"]), ("z", []), ("", []), ("z", ["z"]), ("z", ["z"]), ("z", [])):
         monkeypatch.setattr(routes, "next_hop", AsyncMock(return_value=hop))
+        locator.dialled.add("z")
         await monitor._probe(Topology(1, ("p",)))
         assert retired == expected
         retired.clear()

@@ -131,13 +131,13 @@ async def test_reads_on_a_forgotten_connection_are_repeated_on_a_new_one(
     assert wan.dials == 2
 
 
-@pytest.mark.parametrize("after_s", [10.0, 10.5, 11.0, 11.5, 12.0])
+@pytest.mark.parametrize("after_s", [1.0, 10.0, 20.0, 21.0])
 async def test_a_blocking_query_notices_a_forgotten_connection(wan: Wan, after_s: float) -> None:
     wan.responds_at = now() + after_s + 0.01
     query = asyncio.create_task(wan.call())
     await asyncio.sleep(after_s)
     wan.stalled_until[1] = 1e6
-    assert await query < after_s + 4.6
+    assert await query < after_s + 23
 
 
 async def test_a_write_on_a_forgotten_connection_is_never_repeated(wan: Wan) -> None:
