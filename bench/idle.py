@@ -24,8 +24,8 @@ from tests.e2e.peered_clusters import cluster_spec
 SITE = "site"
 SERVICES = ("orders", "prices", "stock")
 APPLICATION_PORT = 8080
-SETTLING_S = 130.0
-"""By then gossip has slowed down, and unused connections have closed."""
+SETTLING_S = 330.0
+"""By then gossip has slowed down, and most connections of the start have closed."""
 MONTH_S = 30 * 86400
 
 
@@ -65,6 +65,8 @@ def _call_upstreams(topology: Topology, home: str) -> None:
     (caller,) = topology.world.gateways(SITE)
     application = [sys.executable, "-m", "http.server", "-b", "127.0.0.1", str(APPLICATION_PORT)]
     topology.world.run(called, "application", application)
+    if topology.world.spec.datacenters[0].software is Software.PROCONSUL:
+        mesh.configure("service-failover", "*", Mode="nearest")  # as `services add` does
     ports = {name: mesh.port() for name in SERVICES}
     for name in SERVICES:
         mesh.configure("service-defaults", name, Protocol="http")

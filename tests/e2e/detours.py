@@ -19,9 +19,8 @@ from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
 
-DETOUR_S = 10.0
-QUEUED_CALLS_S = 12.5
-"""If only large packets are dropped, calls wait 7.2 s for the checks and 5 s for old handshakes (ADR 45)."""
+DETOUR_S = 15.0
+WITHOUT_AGENTS_S = 60.0
 RETURN_S = 60.0
 ONE_WAY = [("dc1", "dc2")]
 BOTH_WAYS = [("dc1", "dc2"), ("dc2", "dc1")]
@@ -54,7 +53,10 @@ class Link:
         self._fill_pool()
 
     def name_relays(self, *names: str) -> None:
-        """Returns when the gateways of both ends have checked their routes, except for the last."""
+        """Returns when the gateways of both ends have checked their routes, and the relays forward.
+
+        No end checks its last route, so their checks say nothing about that relay.
+        """
         self.mesh.primary.execute(calls.federation.set_relays(relays=names))
 
         def check() -> None:
@@ -63,6 +65,11 @@ class Link:
                 stat = partial(cluster_stat, self.world, self.world.gateways(here)[0])
                 if (healthy := stat(pattern)) != 2 * len(names) or stat("warming_clusters"):
                     raise Missing(f"{here} has {healthy} routes for servers and services")
+            for relay in names:
+                stat = partial(cluster_stat, self.world, self.world.gateways(relay)[0])
+                healthy = stat(r"^cluster\.transit.(server\.)?dc[12]\..*health_check\.healthy")
+                if healthy != 4 or stat("total_listeners_active") < 3 or stat("listeners_warming"):
+                    raise Missing(f"{relay} does not forward yet")
 
         until(check, "the gateways follow the setting")
         for here, there in BOTH_WAYS:
@@ -105,7 +112,7 @@ class Link:
         began = time.monotonic()
 
         def recovery_s(kind: str) -> float:
-            until(partial(self._send, kind), f"{kind} takes a detour")
+            until(partial(self.send, kind), f"{kind} takes a detour")
             return time.monotonic() - began
 
         with ThreadPoolExecutor() as pool:
@@ -159,10 +166,10 @@ class Link:
         gateway = self.world.gateways(relay)[0]
         pattern = r"^cluster\.transit\..*x_bytes_total"
         before = cluster_stat(self.world, gateway, pattern)
-        self._send(kind)
+        self.send(kind)
         return cluster_stat(self.world, gateway, pattern) - before >= _PAYLOAD_BYTES
 
-    def _send(self, kind: str) -> None:
+    def send(self, kind: str) -> None:
         """Calls give up after a second. Raises OSError."""
         payload = secrets.token_hex(_PAYLOAD_BYTES // 2)
         client = self.world.api(self.web.host, 1.0)

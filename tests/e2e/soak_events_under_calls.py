@@ -23,8 +23,7 @@ CASES = [
     pytest.param(layout, event, id=f"{layout}-{event.name}")
     for layout in LAYOUTS
     for event in EVENTS.values()
-    if layout in layouts_of(event.name, needs_relay=event.needs_relay)
-    or ("PROCONSUL_CALLS_EVERYWHERE" in os.environ and not event.needs_relay)
+    if layout in layouts_of(event.name) or "PROCONSUL_CALLS_EVERYWHERE" in os.environ
     if SOFTWARE is Software.PROCONSUL or not (event.ours_only or layout.has_tunnels)
 ]
 

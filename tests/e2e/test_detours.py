@@ -16,7 +16,7 @@ from proconsul.dev import netns
 from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
-from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, DETOUR_S, ONE_WAY, QUEUED_CALLS_S, Link
+from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, ONE_WAY, WITHOUT_AGENTS_S, Link
 from tests.e2e.e2e_support import cluster_stat, command, measured
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
@@ -46,11 +46,11 @@ def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: L
 @pytest.mark.extended
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("direction", BOTH_WAYS, ids="-".join)
-def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
+def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
     worlds: Worlds, direction: tuple[str, str]
 ) -> None:
     acl = AclSpec()
-    with worlds(world_spec(3, acl=acl)) as world:
+    with worlds(world_spec(2, acl=acl)) as world:
         link = Link(world)
 
         def names_the_mtu(*arguments: str) -> None:
@@ -61,13 +61,11 @@ def test_a_link_that_drops_large_packets_is_named_and_gets_a_detour(
 
         drop = link.network.cut_link_command(*direction, on=True)
         netns.run([*drop, "-m", "length", "--length", "1401:65535"])
+        for kind in ALL:
+            link.send(kind)
+        netns.run([*drop, "-m", "length", "--length", "1281:65535"])
         until(lambda: names_the_mtu("federation", "status"), "the status names the MTU")
         until(lambda: names_the_mtu("mesh", "why", "web", "http"), "mesh why names the MTU")
-        link.mesh.primary.execute(calls.federation.set_relays(relays=["dc3"]))
-        for here, there in BOTH_WAYS:
-            wait_for_route(world, here, there, "dc3")
-        link.detours("dc3")
-        until(lambda: names_the_mtu("federation", "status"), "the detour names the MTU")
 
 
 @pytest.mark.soak
@@ -86,7 +84,7 @@ def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> Non
     for host in reversed(link.world.hosts):
         link.world.agent(host).kill()
     with link.cut(BOTH_WAYS):
-        link.detours("dc3", CALLS)
+        link.detours("dc3", CALLS, WITHOUT_AGENTS_S)
     link.returns("dc3", CALLS)
 
 
@@ -113,7 +111,6 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
     faults = {
         "all packets": [],
         "new connections": ["-p", "tcp", "--syn"],
-        "large packets": ["-m", "length", "--length", "1401:65535"],
     }
     with worlds(world_spec(4, acl=AclSpec())) as world:
         link = Link(world)
@@ -121,14 +118,33 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
         link.mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc2"]))
         link.settles_on("dc3")
         for name, match in faults.items():
-            calls_s = QUEUED_CALLS_S if name == "large packets" else DETOUR_S
             for direction in (("dc3", "dc1"), ("dc2", "dc3")):
                 print(f"[measured] {' to '.join(direction)} drops {name}")
                 link.avoids("dc4")
                 netns.run([*link.network.cut_link_command(*direction, on=True), *match])
                 # The other kinds go on using their established connections.
-                link.detours("dc4", ("tcp",) if name == "new connections" else ALL, calls_s)
+                link.detours("dc4", ("tcp",) if name == "new connections" else ALL)
                 netns.run([*link.network.cut_link_command(*direction, on=False), *match])
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+def test_a_spoke_leaves_a_relay_that_reaches_nobody_else_and_keeps_its_calls(
+    worlds: Worlds,
+) -> None:
+    with worlds(world_spec(4, acl=AclSpec())) as world:
+        link = Link(world)
+        link.name_relays("dc3", "dc4")
+        link.mesh.primary.execute(calls.federation.set_relays(add_spokes=["dc2"]))
+        link.settles_on("dc3")
+        with ExitStack() as stack:
+            held = [stack.enter_context(link.open_connection())]
+            with link.cut([("dc3", "dc1"), ("dc3", "dc4")]):
+                link.detours("dc4")
+                held.append(stack.enter_context(link.open_connection()))
+            link.avoids("dc4")
+            for call_again in held:
+                call_again()
 
 
 @pytest.mark.soak

@@ -135,7 +135,7 @@ def _core_subsystems(
         intention_migration(context, network.router),
         config_entries(context),
         gateway_statuses(context),
-        datacenter_ranking(context, network.router, network.connections.ping),
+        datacenter_ranking(context, network.router, network.pings),
         intentions(context),
         acme_certificates(context),
         live_traffic(context, network.gossip.lan),

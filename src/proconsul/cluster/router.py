@@ -329,7 +329,7 @@ class Router:
 
         def ping(server: ServerMeta) -> Awaitable[bool]:
             if server.datacenter != self._local_datacenter:
-                return PingTable(pool).responds(server.destination, ping_s, QUIET_S)
+                return PingTable(pool).responds([server.destination], ping_s, QUIET_S)
             return pool.ping(server.destination, asyncio.get_running_loop().time() + ping_s)
 
         while True:

@@ -137,7 +137,7 @@ class ListedServers:
         to = server.destination
         backoff = Backoff(RETRY_S_MIN, QUIET_S)
         while True:
-            if not await self._pings.responds(to, PING_TIMEOUT_S, QUIET_S):
+            if not await self._pings.responds([to], PING_TIMEOUT_S, QUIET_S):
                 if backoff.failures:  # One failure may be only the end of an old connection.
                     liveness.status = MemberStatus.FAILED
                 self._router.failed(server)

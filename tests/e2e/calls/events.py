@@ -10,7 +10,6 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
-from proconsul.client import calls
 from proconsul.dev import netns
 from proconsul.dev.waiting import Missing
 from proconsul.pki import certs
@@ -259,20 +258,12 @@ def _wan_outage(trial: Trial) -> None:
 
 
 def _small_mtu(trial: Trial) -> None:
-    """dc3 becomes the relay between dc1 and dc2. A sidecar that dials dc1 itself cannot use it."""
     deployment = trial.deployment
-    if deployment.layout.relay:
-        deployment.api.execute(calls.federation.set_relays(relays=["dc3"], remove_spokes=["dc3"]))
-        trial.cleanup.callback(deployment.make_spoke)
-        time.sleep(WATCH_S)
-    trial.facts.unreachable = ["one gateway"]
     with trial.calls():
-        trial.facts.stops.append(Stop(trial.facts.began, ("two gateways", "terminating")))
         for direction in (("dc1", "dc2"), ("dc2", "dc1")):
             cut = partial(deployment.network.cut_link_command, *direction)
             netns.run([*cut(on=True), *_LARGE_PACKETS])
             trial.cleanup.callback(netns.run, [*cut(on=False), *_LARGE_PACKETS])
-        trial.facts.accident = trial.step("failed")
         time.sleep(WATCH_S)
 
 
@@ -320,6 +311,6 @@ _ALL = [
     *outages.outages(),
     Event("critical", "An instance fails its requests and its check", _turn_critical),
     Event("wan_outage", "The WAN is down for 12 s", _wan_outage),
-    Event("small_mtu", "A link drops packets over 1,400 bytes", _small_mtu, needs_relay=True),
+    Event("small_mtu", "A link drops packets over 1,400 bytes", _small_mtu),
 ]
 EVENTS = {event.name: event for event in _ALL}

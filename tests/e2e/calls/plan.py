@@ -73,12 +73,10 @@ TUNNELLED = Layout(TUNNEL, relay=True)
 LAYOUTS = [*(Layout(link, relay) for link in (NEAR, FAR) for relay in (False, True)), TUNNELLED]
 
 
-def layouts_of(event: str, *, needs_relay: bool = False) -> list[Layout]:
+def layouts_of(event: str) -> list[Layout]:
     """Returns one layout for each link. The choice does not change when other events are added."""
     near = zlib.crc32(event.encode()) % 2 == 0
-    layouts = [Layout(NEAR, needs_relay or near), Layout(FAR, needs_relay or not near)]
-    # An event that needs a relay replaces it, after which no tunnel would use the link that it breaks.
-    return layouts if needs_relay else [*layouts, TUNNELLED]
+    return [Layout(NEAR, near), Layout(FAR, not near), TUNNELLED]
 
 
 def service_of(path: str, protocol: str) -> str:

@@ -37,7 +37,6 @@ class Event:
     name: str
     title: str
     play: Callable[[Trial], None]
-    needs_relay: bool = False
     ours_only: bool = False
 
 

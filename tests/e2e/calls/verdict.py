@@ -63,8 +63,6 @@ class Facts:
     """Since when the caller of a path is denied."""
     redirected: float = math.inf
     """Since when the configuration sends calls to the twin of their service."""
-    unreachable: Collection[str] = ()
-    """The paths that have no route left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +86,7 @@ def find_faults(calls: Sequence[Call], ledger: str, facts: Facts) -> Iterator[Fa
             yield Fault("repeated", call, True)
         if any(_is_misdirected(call, *arrival, facts) for arrival in arrivals[call.number]):
             yield Fault("misdirected", call, True)
-        if not call.error or call.path in facts.forbidden or call.path in facts.unreachable:
+        if not call.error or call.path in facts.forbidden:
             continue
         if call.connected_to:
             yield Fault("cut", call, not any(stop.explains(call) for stop in facts.stops))

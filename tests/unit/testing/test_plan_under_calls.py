@@ -23,16 +23,15 @@ from tests.e2e.calls.verdict import Call, Facts, Stop, find_faults
 
 def test_the_plan_covers_all_pairs() -> None:
     dimensions = (EVENTS, PROTOCOLS, PATHS, (NEAR, FAR, TUNNEL))
-    left_out = {(event.name, TUNNEL) for event in EVENTS.values() if event.needs_relay}
     rows = [
         (event.name, protocol, path, layout.link)
         for event in EVENTS.values()
-        for layout in layouts_of(event.name, needs_relay=event.needs_relay)
+        for layout in layouts_of(event.name)
         for path, protocol in itertools.product(layout.paths, PROTOCOLS)
     ]
     for first, second in itertools.combinations(range(len(dimensions)), 2):
         pairs = set(itertools.product(dimensions[first], dimensions[second]))
-        assert {(row[first], row[second]) for row in rows} == pairs - left_out
+        assert {(row[first], row[second]) for row in rows} == pairs
 
 
 def leaves(kind: inspect.Type, value: Any, path: str) -> Iterator[tuple[str, str]]:

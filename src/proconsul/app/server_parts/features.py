@@ -58,7 +58,7 @@ class FederationParts:
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
         detoured = tunnel.locator.detoured if tunnel else ()
-        self.links = LinkMonitor(context, cluster.network, cluster.routes, detoured)
+        self.links = LinkMonitor(context, cluster.network.pings, cluster.routes, detoured)
         self.recorder = Recorder(context, cluster.network, cluster.routes, self.links)
         if tunnel:
             tunnel.on_retire = self.membership_exchange.renew

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import zlib
 from collections.abc import Collection
 
@@ -20,24 +21,22 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.client.liveness import QUIET_S
-from proconsul.rpc.routing.outages import SERVERS_MAX
+from proconsul.rpc.client.pings import URGENT_QUIET_S, PingTable
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
-from proconsul.server.network import ServerNetwork
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")
 
-DETOUR_QUIET_S = 6.0
-"""A link that has a detour is pinged after this much silence, and any other after `QUIET_S`."""
 FAILING_INTERVAL_S = 3.0
 PING_TIMEOUT_S = 3.0
 POLL_S = 1.0
 LEAD_S = 0.25
+DIAL_LEAD_S = 2.0
 """A relay must respond this much earlier than a link under suspicion."""
 GRACE_S = 15.0
 """For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
@@ -53,12 +52,12 @@ class LinkMonitor:
     def __init__(
         self,
         context: ServerContext,
-        network: ServerNetwork,
+        pings: PingTable,
         routes: ServerRoutes,
         detoured: Collection[str],
     ) -> None:
         self._context = context
-        self._network = network
+        self._pings = pings
         self._routes = routes
         self._detoured = detoured
         self._clock = asyncio.get_running_loop().time
@@ -137,9 +136,13 @@ class LinkMonitor:
         started = self._clock()
         while True:
             quiet_s = 0 if self._routes.outages.error(name) else self._quiet_s(name)
-            works = await self._is_alive(name, quiet_s) or await self._examine(name)
-            if works or name in self.works or self._clock() - started > GRACE_S:
+            works = await self._pings.is_prompt(
+                self._routes.servers(name), quiet_s
+            ) or await self._examine(name)
+            is_verdict = works or name in self.works or self._clock() - started > GRACE_S
+            if is_verdict and works != self.works.get(name):
                 self.works[name] = works
+                self._publish()
             if works:
                 silence_s = min(self._silence_s(name), quiet_s)
                 self.last_seen[name] = round(self._context.unix_ns() / 1e9 - silence_s, 3)
@@ -156,38 +159,33 @@ class LinkMonitor:
     def _quiet_s(self, name: str) -> float:
         """The link between two relays decides whether they report, so it is as urgent as a detour."""
         relays = self._context.membership.roles.topology.relays
-        return DETOUR_QUIET_S if len(relays) > 1 or self._other_hops(name) else QUIET_S
+        return URGENT_QUIET_S if len(relays) > 1 or self._other_hops(name) else QUIET_S
 
     def _silence_s(self, name: str) -> float:
-        return min(map(self._network.pings.silence_s, self._routes.servers(name)), default=0.0)
-
-    async def _is_alive(self, name: str, quiet_s: float = 0.0) -> bool:
-        """Asks the server that was heard last."""
-        pings = self._network.pings
-        to = min(self._routes.servers(name), key=pings.silence_s, default=None)
-        return to is not None and await pings.is_alive(to, self._clock() + PING_TIMEOUT_S, quiet_s)
+        return min(map(self._pings.silence_s, self._routes.servers(name)), default=0.0)
 
     async def _examine(self, name: str) -> bool:
         """Returns True if any of several servers responds to a call."""
-        call = self._network.connections.is_responsive
         deadline = self._clock() + PING_TIMEOUT_S
-        servers = self._routes.servers(name)[:SERVERS_MAX]
         async with TaskScope("examine") as scope:
             if name in self._suspected_at:
                 self._suspected_at[name] = self._clock()
             elif name in self.works:
                 for relay in self._other_hops(name):
                     _ = scope.spawn(relay, self._compare(name, relay))
-            if any(await run_concurrently("pings", (call(to, deadline) for to in servers))):
+            if await self._pings.call_any(self._routes.servers(name), PING_TIMEOUT_S):
                 return True
-            await scope.join(PING_TIMEOUT_S)
+            await scope.join(max(deadline - self._clock(), 0))  # The call may have been refused.
         return False
 
     async def _compare(self, name: str, relay: str) -> None:
         """Suspects a link only if a relay responds meanwhile. Our own overload delays both alike."""
         started = self._clock()
-        if await self._is_alive(relay):
-            await asyncio.sleep(LEAD_S)
+        servers = self._routes.servers(relay)
+        if await self._pings.responds(servers, PING_TIMEOUT_S):
+            # Without a connection, the link first needs the time for a handshake.
+            needs_dial = self._silence_s(name) == math.inf
+            await asyncio.sleep(DIAL_LEAD_S if needs_dial else LEAD_S)
             if self._silence_s(name) > self._clock() - started:
                 self._suspected_at[name] = self._clock()
                 self._publish()
@@ -214,7 +212,8 @@ class LinkMonitor:
         relays = self._context.membership.roles.topology.relays
         silent = {name for name, works in self.works.items() if not works}
         if self._context.datacenter in relays and {*silent, *self._detoured}.intersection(relays):
-            return tuple(sorted(silent.difference(relays)))
+            lost = {name for name in self._watches if not self.works.get(name)}
+            return tuple(sorted(lost.difference(relays)))
         return ()
 
 

@@ -102,7 +102,7 @@ class GatewayLocator:
         self.dialled: set[str] = set()
         """The datacenters that got a new connection, until `RouteMonitor` has looked at its route."""
         self.detoured: set[str] = set()
-        """The datacenters for which `RouteMonitor` has last found a detour."""
+        """The datacenters for which `RouteMonitor` has last found a detour, or only a bypass."""
         self._replication_failures = 0
         self._is_leader = False
         self._logged = ""

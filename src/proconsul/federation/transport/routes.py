@@ -230,8 +230,10 @@ class RouteMonitor:
             relays[name] = (
                 hop if hop in topology.next_hops(here, name)[1:] else relays.get(name, "")
             )
-        self._locator.detoured.clear()
-        self._locator.detoured.update(name for name, relay in relays.items() if relay)
+        locator = self._locator
+        broken = (name for (name, _), hop in self._hops.items() if not hop)
+        locator.detoured.clear()
+        locator.detoured.update(filter(relays.get, relays), locator.bypassed.intersection(broken))
         for name, relay in relays.items():
             if relay and not self._detours.get(name):
                 log.warning("calls take a detour: datacenter=%s relay=%s", name, relay)

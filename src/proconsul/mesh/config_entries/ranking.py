@@ -1,6 +1,6 @@
 """The leader routine that ranks the other datacenters for `service-failover` entries (ADR 24).
 
-It pings their servers by the route of all other calls, and stores the ranking in Raft when it changes. So
+It reads their round trips from the table of pings, and stores the ranking in Raft when it changes. So
 all servers give the same order, and blocking queries notice a change. Without such entries it does nothing.
 """
 
@@ -22,9 +22,11 @@ from proconsul.domain.mesh.config_entries.service_failover import (
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
-from proconsul.rpc.routing.outages import PROBED_MAX, SERVERS_MAX, PingDestination
+from proconsul.rpc.client.liveness import QUIET_S
+from proconsul.rpc.client.pings import URGENT_QUIET_S, PingTable
+from proconsul.rpc.routing.outages import PROBED_MAX
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 
@@ -38,10 +40,10 @@ PING_TIMEOUT_S = 3.0
 class Ranking:
     """Measures, stores and serves the ranking of this datacenter."""
 
-    def __init__(self, context: ServerContext, router: Router, ping: PingDestination) -> None:
+    def __init__(self, context: ServerContext, router: Router, pings: PingTable) -> None:
         self._context = context
         self._router = router
-        self._ping = ping
+        self._pings = pings
 
     async def get(self, _request: DCSpecificRequest, _call: Call) -> list[Neighbor]:
         """Needs no permission, like the coordinates of datacenters."""
@@ -59,7 +61,12 @@ class Ranking:
                 for entry in entries
             )
             names = self._datacenters() if is_needed else []
-            measured = await run_concurrently("ranking", map(self._round_trip_ms, names))
+            reachable = [row.datacenter for row in self._stored() if row.reachable]
+            urgent = reachable[:1] if len(reachable) > 1 else []
+            measured = await run_concurrently(
+                "ranking",
+                (self._round_trip_ms(n, URGENT_QUIET_S if n in urgent else QUIET_S) for n in names),
+            )
             samples = {
                 name: [*samples.get(name, ()), sample][-WINDOW:]
                 for name, sample in zip(names, measured, strict=True)
@@ -99,19 +106,14 @@ class Ranking:
                     unused -= {target.datacenter for target in failover.alternatives()}
         return unused
 
-    async def _round_trip_ms(self, datacenter: str) -> int | None:
-        """Returns the time until the first server responds, or None if none does."""
-        clock = asyncio.get_running_loop().time
-        started = clock()
-        async with TaskScope("pings") as scope:
-            pings = [
-                scope.spawn(server.node, self._ping(server.destination, started + PING_TIMEOUT_S))
-                for server in self._router.servers(datacenter)[:SERVERS_MAX]
-            ]
-            for ping in asyncio.as_completed(pings):
-                if await ping:
-                    return max(math.ceil((clock() - started) * 1000), 1)
-        return None
+    async def _round_trip_ms(self, datacenter: str, quiet_s: float) -> int | None:
+        """Returns the shortest round trip to a server there, or None if none responds."""
+        pings = self._pings
+        servers = [server.destination for server in self._router.servers(datacenter)]
+        if not await pings.responds(servers, PING_TIMEOUT_S, quiet_s):
+            return None
+        known_s = [s for s in map(pings.round_trip_s, servers) if s is not None]
+        return max(math.ceil(min(known_s, default=PING_TIMEOUT_S) * 1000), 1)
 
     async def _store(self, samples: dict[str, list[int | None]]) -> None:
         context = self._context
@@ -128,9 +130,9 @@ class Ranking:
             )
 
 
-def datacenter_ranking(context: ServerContext, router: Router, ping: PingDestination) -> Subsystem:
+def datacenter_ranking(context: ServerContext, router: Router, pings: PingTable) -> Subsystem:
     """`Internal.NearestDatacenters`, and the routine behind it."""
-    ranking = Ranking(context, router, ping)
+    ranking = Ranking(context, router, pings)
     return Subsystem(
         [Endpoint(methods.INTERNAL_NEAREST_DATACENTERS, Cost.POINT, ranking.get)],
         leader_routines={"datacenter-ranking": ranking.run},

@@ -30,13 +30,14 @@ def add_check(
     for_servers: bool,
     is_alert: bool = False,
     is_only_route: bool = False,
+    slowdown: int = 1,
 ) -> None:
     """Makes a gateway prefer the `checked` endpoints that respond. Open connections stay.
 
     A change of `is_alert` replaces the cluster, which Envoy then checks immediately. With `is_only_route`,
     it dials no address at which the destination does not respond.
     """
-    unused_s = ALERT_INTERVAL_S if is_alert else IDLE_INTERVAL_S
+    unused_s = ALERT_INTERVAL_S if is_alert else IDLE_INTERVAL_S * slowdown
     # The servers' signal passes only one of several gateways, and servers try the others by themselves.
     has_several = not for_servers and any(len(row.endpoints) > 1 for row in checked)
     cluster.health_checks.add(

@@ -73,5 +73,6 @@ def _checked(
         for_servers=uplink.for_servers,
         is_alert=uplink.is_alert and not is_last,
         is_only_route=is_last,
+        slowdown=10 if is_last else 1,
     )
     return clusters.with_endpoints(cluster, hops)

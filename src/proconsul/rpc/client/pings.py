@@ -8,17 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Sequence
 
 from proconsul.rpc.client.liveness import PING_TIMEOUT_S
 from proconsul.rpc.client.pool import PROBE_ROUND_TRIPS, ConnectionPool
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.routing.outages import SERVERS_MAX
+from proconsul.rpc.yamux.core import ROUND_TRIPS_KEPT
+from proconsul.runtime.scope import TaskScope
 
+URGENT_QUIET_S = 6.0
+"""The silence after which a link is pinged if its failure would move calls elsewhere."""
 RESPONSE_S = 1.5
 """With `PROBE_ROUND_TRIPS`, this leaves a ping the time for two retransmissions."""
 
 
 class PingTable:
-    """All times are in seconds, and deadlines are on the event loop's clock."""
+    """All times are in seconds."""
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
@@ -34,24 +40,37 @@ class PingTable:
         connection = self._pool.established(to)
         return min(connection.session.core.round_trips_s, default=None) if connection else None
 
-    async def is_alive(self, to: Destination, deadline: float, quiet_s: float = 0.0) -> bool:
-        """Returns True if the server has sent anything in the last `quiet_s`, or responds promptly.
+    async def responds(
+        self,
+        servers: Sequence[Destination],
+        timeout_s: float,
+        quiet_s: float = 0.0,
+    ) -> bool:
+        """Returns True if one of the servers was heard in the last `quiet_s`, or responds now."""
+        return await self.is_prompt(servers, quiet_s) or await self.call_any(servers, timeout_s)
 
-        It keeps the connection open, and dials until `deadline` if there is none. False is only a suspicion.
-        """
-        if (connection := self._pool.established(to)) is None:
-            return await self._pool.ping(to, deadline)
+    async def is_prompt(self, servers: Sequence[Destination], quiet_s: float) -> bool:
+        """Asks only the connection that was heard last, and keeps it open. False is only a suspicion."""
+        to = min(servers, key=self.silence_s, default=None)
+        if to is None or (connection := self._pool.established(to)) is None:
+            return False
         connection.last_used = connection.loop.time()
-        if self.silence_s(to) < quiet_s:
-            return True
         session = connection.session
+        if self.silence_s(to) < quiet_s and len(session.core.round_trips_s) == ROUND_TRIPS_KEPT:
+            return True
         session.probe(PING_TIMEOUT_S)
         timeout_s = RESPONSE_S + PROBE_ROUND_TRIPS * connection.round_trip_s
         return not await session.stays_silent(session.core.heard_at, timeout_s) and session.usable
 
-    async def responds(self, to: Destination, timeout_s: float, quiet_s: float) -> bool:
-        """Is like `is_alive`, but follows a suspicion with a call, which may replace the connection."""
-        clock = asyncio.get_running_loop().time
-        if self._pool.established(to) and await self.is_alive(to, clock() + timeout_s, quiet_s):
-            return True
-        return await self._pool.is_responsive(to, clock() + timeout_s)
+    async def call_any(self, servers: Sequence[Destination], timeout_s: float) -> bool:
+        """Returns True once one of the first servers responds to a call, which may need a new connection."""
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        async with TaskScope("pings") as scope:
+            calls = [
+                scope.spawn(to.node, self._pool.is_responsive(to, deadline))
+                for to in servers[:SERVERS_MAX]
+            ]
+            for call in asyncio.as_completed(calls):
+                if await call:
+                    return True
+        return False

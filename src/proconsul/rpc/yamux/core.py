@@ -120,6 +120,7 @@ class _Stream(Struct):
     """The number of dropped bytes, at most `DROPPED_BYTES_MAX`."""
 
 
+ROUND_TRIPS_KEPT = 3
 DROPPED_BYTES_MAX = 64 << 20
 
 
@@ -158,7 +159,7 @@ class SessionCore:
         self._events: list[YamuxEvent] = []
         self._ping_value = 0
         self.round_trips_s: tuple[float, ...] = ()
-        """The times of the last three pings."""
+        """The times of the last pings."""
         self._ping_sent_at: float | None = None
         self._ping_deadline: float | None = None
         self._next_keepalive = now + config.keepalive_interval_s
@@ -470,7 +471,7 @@ class SessionCore:
         elif self._ping_sent_at is not None and header.length == self._ping_value:
             sample_s = now - self._ping_sent_at
             self.round_trip_s = min(sample_s, self.round_trip_s or sample_s)
-            self.round_trips_s = (*self.round_trips_s[-2:], sample_s)
+            self.round_trips_s = (*self.round_trips_s, sample_s)[-ROUND_TRIPS_KEPT:]
             self._ping_sent_at = self._ping_deadline = None
             self._next_keepalive = now + self.config.keepalive_interval_s
 
