@@ -22,6 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import cast
 
+from bench.idle import idle_gb_per_month
 from proconsul.dev import netns
 from proconsul.dev.programs import Programs
 from proconsul.testing.worlds import NetnsNetwork, Software, WanLink, World, Worlds, WorldSpec
@@ -56,7 +57,7 @@ class Trial:
         self._site = self._world.host("dc3-g1" if path in (TUNNEL, "relay") else "dc2-g1")
         self._received_bytes = 0
 
-    async def run(self, idle_s: float) -> dict[str, str]:
+    async def run(self) -> dict[str, str]:
         """Returns the cells by their rows."""
         with ExitStack() as stack:
             for home in self._topology.homes:
@@ -72,7 +73,6 @@ class Trial:
                 self._relay_cpu,
             ):
                 cells |= await measure()
-            cells |= await self._idle(idle_s)
             return cells | await self._new_connections() | await self._killed_gateway()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -200,16 +200,6 @@ class Trial:
             )
         }
 
-    async def _idle(self, idle_s: float) -> dict[str, str]:
-        if self._path == PLAIN or not idle_s:
-            return {}
-        await self._shape(LINK)
-        await asyncio.sleep(idle_s / 2)
-        before = self._network.wan_bytes(self._site)
-        await asyncio.sleep(idle_s)
-        bytes_per_s = (self._network.wan_bytes(self._site) - before) / idle_s
-        return {"The idle site, a full member, GB a month": f"{bytes_per_s * 30 * 86400 / 1e9:.1f}"}
-
     async def _killed_gateway(self) -> dict[str, str]:
         if self._path != TUNNEL:
             return {}
@@ -271,7 +261,14 @@ def _measure(programs: Programs, paths: Sequence[str], idle_s: float) -> dict[st
     software = Software.CURRENT_CONSUL if programs.current_consul else Software.PROCONSUL
     proxied = [path for path in paths if path != PLAIN]
     with running_topology(cast("Worlds", started), [SERVICE], proxied, software) as topology:
-        return {path: asyncio.run(Trial(topology, path).run(idle_s)) for path in paths}
+        columns = {path: asyncio.run(Trial(topology, path).run()) for path in paths}
+    for path in proxied if idle_s else ():
+        rows = {"An idle site with three upstreams, GB a month": ["dc1"] * (path != "gateways")}
+        if software is Software.PROCONSUL:
+            rows["The same with two relays"] = ["dc1", "dc2"]
+        for row, relays in rows.items():
+            columns[path][row] = f"{idle_gb_per_month(programs, path, relays, idle_s):.2f}"
+    return columns
 
 
 def main() -> None:
@@ -284,7 +281,9 @@ def main() -> None:
     parser.add_argument(
         "--consul", help="the binary of Consul 1.16, which has only direct gateways"
     )
-    parser.add_argument("--idle", type=float, default=90, help="seconds to count idle traffic")
+    parser.add_argument(
+        "--idle", type=float, default=620, help="seconds to count each cell of idle traffic, or 0"
+    )
     flags = parser.parse_args()
     columns = _measure(Programs(), flags.paths, flags.idle) if flags.paths else {}
     if flags.before:

@@ -73,3 +73,15 @@ def test_the_survivors_agree_after_two_thirds_have_failed(seed: int) -> None:
     for host in hosts[20:]:
         net.kill(host)
     assert net.run_until(lambda: agree(hosts[:20]), 900, 10)
+
+
+def test_a_calm_pool_probes_rarely_and_still_finds_a_failure_within_a_minute() -> None:
+    net = SimNet(3)
+    first, second = settled_pool(net, 0, size=2)
+    net.run(130)
+    probes = first.machine._delegate.rtts_s
+    probes.clear()
+    net.run(200)
+    assert len(probes) == 10
+    net.kill(second)
+    assert net.run_until(lambda: agree([first]), 60, 1)

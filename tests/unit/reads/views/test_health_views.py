@@ -275,3 +275,25 @@ async def test_dns_stops_answering_when_its_token_expires_during_an_outage(clien
     client.set_token(raw_expiration_time=raw_bytes(encode_time(client.server.now_ns - 1)))
     await asyncio.sleep(1)
     assert not await addresses(dns, question)
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_a_remote_view_with_rare_heartbeats_serves_only_watches(
+    client: Client, is_remote: bool
+) -> None:
+    """The forwarding server notices a revoked local token only at a heartbeat."""
+    client.views._datacenter = "dc2" if is_remote else "dc1"
+    watch = asyncio.create_task(
+        client.read(datacenter="dc1", min_query_index=(await client.read(datacenter="dc1")).index)
+    )
+    await asyncio.sleep(70)
+    client.register("n2")
+    assert nodes(await asyncio.wait_for(watch, 0.1)) == ["n1", "n2"]
+    assert (client.views.contact("dc1") is None) == is_remote
+    await client.read(datacenter="dc1")
+    assert len(client.fetched) == is_remote
+    for _ in range(3):
+        await asyncio.sleep(40)
+        client.fetched.clear()
+        await client.read(datacenter="dc1")
+    assert not client.fetched

@@ -11,6 +11,7 @@ import pytest
 
 from proconsul.net.stream import PeerInfo, PushStream, StreamError
 from proconsul.rpc.batch.server import BatchStreams
+from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.errors import TransportError
@@ -179,3 +180,20 @@ def test_a_peer_that_pretends_to_be_distant_gets_no_more_than_the_budget() -> No
     assert not core.has_grown(2), "a stream that we have not accepted never grows"
     core.receive(wire.encode_header(wire.DATA, 0, 1, WINDOW_BYTES_MAX), 2)
     assert (core.failure, budget.total) == ("yamux: recv window exceeded", 0)
+
+
+async def test_traffic_replaces_pings_and_a_suspicion_closes_nothing(wan: Wan) -> None:
+    pings = PingTable(wan.pool)
+    await wan.call()
+    for _ in range(3):
+        assert await pings.is_prompt([SERVER], 0)
+    assert pings.round_trip_s(SERVER) == pytest.approx(ROUND_TRIP_S, abs=0.01)
+    await asyncio.sleep(10)
+    await wan.call()
+    wan.stalled_until[1] = now() + 12
+    assert await pings.is_prompt([SERVER], 6)
+    await asyncio.sleep(7)
+    assert not await pings.is_prompt([SERVER], 6)
+    await asyncio.sleep(5)
+    await wan.call()
+    assert (wan.dials, wan.served) == (1, ["KVS.Get"] * 3)

@@ -76,7 +76,7 @@ REROUTED = Cause(
     "rerouted",
     Component.LINK,
     Severity.WARNING,
-    "Connections on the lost route break. New ones take a detour within 10 s, or later on distant"
+    "Connections on the lost route break. New ones take a detour within 15 s, or later on distant"
     " links. The gateway mode remote has no detour.",
     investigate("make sure that the relay's gateways can carry this traffic"),
     reported_as="detour",
