@@ -67,7 +67,7 @@ class Link:
                     raise Missing(f"{here} has {healthy} routes for servers and services")
             for relay in names:
                 stat = partial(cluster_stat, self.world, self.world.gateways(relay)[0])
-                healthy = stat(r"^cluster\.transit.(server\.)?dc[12]\..*health_check\.healthy")
+                healthy = stat(r"^cluster\.transit.(server\.)?dc[12]\..*membership_healthy")
                 if healthy != 4 or stat("total_listeners_active") < 3 or stat("listeners_warming"):
                     raise Missing(f"{relay} does not forward yet")
 

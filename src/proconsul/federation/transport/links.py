@@ -10,6 +10,7 @@ import asyncio
 import logging
 import math
 import zlib
+from collections import deque
 from collections.abc import Collection
 
 from msgspec.structs import replace
@@ -42,6 +43,8 @@ GRACE_S = 15.0
 """For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
 SUSPICION_S = 120.0
 """A suspicion outlasts its cause by this time, so that a flapping link changes the gateways only once."""
+NEW_SUSPICIONS_MAX = 8
+"""The limit within `SUSPICION_S`, apart from relays. More suggest that our own gateway is overloaded."""
 REPORT_WAIT_S = 600
 """How long a query for a relay's report blocks, and how often a relay of an older release is asked."""
 
@@ -63,6 +66,7 @@ class LinkMonitor:
         self._clock = asyncio.get_running_loop().time
         self._watches: dict[str, asyncio.Task[None]] = {}
         self._suspected_at: dict[str, float] = {}
+        self._raised_at = deque([-math.inf] * NEW_SUSPICIONS_MAX, NEW_SUSPICIONS_MAX)
         self._unreachable: dict[str, frozenset[str]] = {}
         """The last report of each relay."""
         self._report = _with_index(LinkReport())
@@ -169,7 +173,7 @@ class LinkMonitor:
         deadline = self._clock() + PING_TIMEOUT_S
         async with TaskScope("examine") as scope:
             if name in self._suspected_at:
-                self._suspected_at[name] = self._clock()
+                self._suspect(name)
             elif name in self.works:
                 for relay in self._other_hops(name):
                     _ = scope.spawn(relay, self._compare(name, relay))
@@ -187,14 +191,25 @@ class LinkMonitor:
             needs_dial = self._silence_s(name) == math.inf
             await asyncio.sleep(DIAL_LEAD_S if needs_dial else LEAD_S)
             if self._silence_s(name) > self._clock() - started:
-                self._suspected_at[name] = self._clock()
+                self._suspect(name)
                 self._publish()
+
+    def _suspect(self, name: str) -> None:
+        now = self._clock()
+        is_relay = name in self._context.membership.roles.topology.relays
+        if name not in self._suspected_at and not is_relay:
+            if now - self._raised_at[0] < SUSPICION_S:
+                return
+            self._raised_at.append(now)
+        self._suspected_at[name] = now
 
     def _publish(self) -> None:
         now = self._clock()
-        detoured = dict.fromkeys(self.works.keys() & self._detoured, now)
-        recent = {name: at for name, at in self._suspected_at.items() if now - at < SUSPICION_S}
-        self._suspected_at = recent | detoured
+        for name in sorted(self.works.keys() & self._detoured):
+            self._suspect(name)
+        self._suspected_at = {
+            name: at for name, at in self._suspected_at.items() if now - at < SUSPICION_S
+        }
         reports = {name: lost for name, lost in self._unreachable.items() if self.works.get(name)}
         report = _with_index(
             LinkReport(
