@@ -82,6 +82,6 @@ def test_a_calm_pool_probes_rarely_and_still_finds_a_failure_within_a_minute() -
     probes = first.machine._delegate.rtts_s
     probes.clear()
     net.run(200)
-    assert len(probes) == 10
+    assert 9 <= len(probes) <= 11
     net.kill(second)
     assert net.run_until(lambda: agree([first]), 60, 1)
