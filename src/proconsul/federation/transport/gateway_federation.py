@@ -136,9 +136,9 @@ class Federation:
         _ = scope.supervise("federation-metrics", self._measure)
         _ = scope.supervise("source-addresses", self._publish_sources)
         _ = scope.supervise("join-wan", self._join_wan)
-        routes = RouteMonitor(self._context, self.locator, partial(self._retire, connections))
-        _ = scope.supervise("routes", routes.run)
         renew = partial(self._renew, connections)
+        routes = RouteMonitor(self._context, self.locator, renew)
+        _ = scope.supervise("routes", routes.run)
         _ = scope.supervise("evacuation", lambda: self._evacuation.run(renew))
         _ = scope.supervise("greet", self._greeter.run)
 

@@ -108,7 +108,7 @@ def parse_hop(banner: str, datacenter: str, topology: Topology) -> str:
 
 
 class RouteMonitor:
-    """`retire(datacenter)` makes further calls and packets to a datacenter use new connections."""
+    """`retire(datacenter)` moves waiting reads, and further calls and packets, to new connections."""
 
     def __init__(
         self, context: ServerContext, locator: GatewayLocator, retire: Callable[[str], None]

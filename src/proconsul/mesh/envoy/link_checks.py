@@ -15,7 +15,7 @@ from proconsul.mesh.envoy.clusters import EJECTION_S, duration, eject_unreachabl
 from proconsul.mesh.envoy.endpoints import Priority
 from proconsul.mesh.envoy.timeouts import check_timeout_s
 
-IDLE_INTERVAL_S = 45.0
+IDLE_INTERVAL_S = 50.0
 ALERT_INTERVAL_S = 5.0
 """Two checks in a row must fail, which then takes at most 10.7 s on a near link."""
 FAILING_INTERVAL_S = 1.5

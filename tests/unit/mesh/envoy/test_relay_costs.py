@@ -48,7 +48,7 @@ def checks_per_s(here: str, there: str, relays: str, spokes: int) -> float:
 
 @pytest.mark.parametrize("spokes", [2, 30])
 @pytest.mark.parametrize(
-    ("relays", "relay", "per_link"), [("p", "p", 0.07), ("pq", "p", 0.18), ("pq", "q", 0.14)]
+    ("relays", "relay", "per_link"), [("p", "p", 0.06), ("pq", "p", 0.16), ("pq", "q", 0.12)]
 )
 def test_the_checks_on_a_link_do_not_depend_on_the_number_of_sites(
     relays: str, relay: str, per_link: float, spokes: int
