@@ -8,6 +8,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -59,10 +60,10 @@ def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
                 raise Missing(output)
             assert "systemctl restart" not in output or "why" in arguments
 
-        drop = link.network.cut_link_command(*direction, on=True)
-        netns.run([*drop, "-m", "length", "--length", "1401:65535"])
+        link.network.shape_wan(WanLink(packet_bytes_max=1400))
         for kind in ALL:
-            link.send(kind)
+            until(partial(link.send, kind), kind, 20)
+        drop = link.network.cut_link_command(*direction, on=True)
         netns.run([*drop, "-m", "length", "--length", "1281:65535"])
         until(lambda: names_the_mtu("federation", "status"), "the status names the MTU")
         until(lambda: names_the_mtu("mesh", "why", "web", "http"), "mesh why names the MTU")

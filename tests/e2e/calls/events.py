@@ -10,9 +10,9 @@ import time
 from collections.abc import Sequence
 from functools import partial
 
-from proconsul.dev import netns
 from proconsul.dev.waiting import Missing
 from proconsul.pki import certs
+from proconsul.testing.worlds import WanLink
 from tests.e2e.calls import outages
 from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
@@ -23,7 +23,6 @@ from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import RECOVERY_S, Stop
 
 QUIET_S = 60
-_LARGE_PACKETS = ("-m", "length", "--length", "1401:65535")
 
 
 def _nothing(trial: Trial) -> None:
@@ -258,12 +257,12 @@ def _wan_outage(trial: Trial) -> None:
 
 
 def _small_mtu(trial: Trial) -> None:
-    deployment = trial.deployment
+    """A firewall's rule would not do, because it sees packets before the kernel has segmented them."""
+    network = trial.deployment.network
+    loss = trial.deployment.layout.link.loss
     with trial.calls():
-        for direction in (("dc1", "dc2"), ("dc2", "dc1")):
-            cut = partial(deployment.network.cut_link_command, *direction)
-            netns.run([*cut(on=True), *_LARGE_PACKETS])
-            trial.cleanup.callback(netns.run, [*cut(on=False), *_LARGE_PACKETS])
+        network.shape_wan(WanLink(loss=loss, packet_bytes_max=1400))
+        trial.cleanup.callback(network.shape_wan, WanLink(loss=loss))
         time.sleep(WATCH_S)
 
 
