@@ -130,8 +130,7 @@ class LinkMonitor:
             except (ProconsulError, TimeoutError) as error:
                 log.debug("failed to read a relay's links: relay=%s error=%s", relay, error)
                 report = LinkReport()
-                is_older = isinstance(error, UnknownMethodError | PermissionDeniedError)
-                pause_s = REPORT_WAIT_S if is_older else FAILING_INTERVAL_S
+                pause_s = _retry_s(error)
             self._unreachable[relay] = frozenset(report.unreachable)
             self._publish()
             await asyncio.sleep(pause_s)
@@ -140,9 +139,8 @@ class LinkMonitor:
         started = self._clock()
         while True:
             quiet_s = 0 if self._routes.outages.error(name) else self._quiet_s(name)
-            works = await self._pings.is_prompt(
-                self._routes.servers(name), quiet_s
-            ) or await self._examine(name)
+            servers = self._routes.servers(name)
+            works = await self._pings.is_prompt(servers, quiet_s) or await self._examine(name)
             is_verdict = works or name in self.works or self._clock() - started > GRACE_S
             if is_verdict and works != self.works.get(name):
                 self.works[name] = works
@@ -155,15 +153,13 @@ class LinkMonitor:
                 is_normal = self._context.membership.roles.reachability(name).often_offline
                 await asyncio.sleep(QUIET_S / 2 if is_normal else FAILING_INTERVAL_S)
 
-    def _other_hops(self, name: str) -> list[str]:
-        here = self._context.datacenter
-        relays = self._context.membership.roles.topology.relays
-        return [relay for relay in relays if relay not in (here, name)]
+    def _next_hops(self, name: str) -> tuple[str, ...]:
+        return self._context.membership.roles.topology.next_hops(self._context.datacenter, name)
 
     def _quiet_s(self, name: str) -> float:
         """The link between two relays decides whether they report, so it is as urgent as a detour."""
         relays = self._context.membership.roles.topology.relays
-        return URGENT_QUIET_S if len(relays) > 1 or self._other_hops(name) else QUIET_S
+        return URGENT_QUIET_S if len(relays) > 1 or len(self._next_hops(name)) > 1 else QUIET_S
 
     def _silence_s(self, name: str) -> float:
         return min(map(self._pings.silence_s, self._routes.servers(name)), default=0.0)
@@ -175,7 +171,7 @@ class LinkMonitor:
             if name in self._suspected_at:
                 self._suspect(name)
             elif name in self.works:
-                for relay in self._other_hops(name):
+                for relay in self._next_hops(name)[1:]:
                     _ = scope.spawn(relay, self._compare(name, relay))
             if await self._pings.call_any(self._routes.servers(name), PING_TIMEOUT_S):
                 return True
@@ -238,6 +234,13 @@ def link_reports(monitor: LinkMonitor) -> Subsystem:
         [Endpoint(methods.INTERNAL_LINKS, Cost.POINT, monitor.report)],
         loops={"relays-links": monitor.follow_relays},
     )
+
+
+def _retry_s(error: Exception) -> float:
+    """A relay may deny the report to a new branch until it has learnt of that branch."""
+    if isinstance(error, UnknownMethodError):
+        return REPORT_WAIT_S
+    return QUIET_S if isinstance(error, PermissionDeniedError) else FAILING_INTERVAL_S
 
 
 def _choices(topology: Topology) -> tuple[tuple[str, ...], bool]:

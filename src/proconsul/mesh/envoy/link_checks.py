@@ -35,7 +35,7 @@ def add_check(
     """Makes a gateway prefer the `checked` endpoints that respond. Open connections stay.
 
     A change of `is_alert` replaces the cluster, which Envoy then checks immediately. With `is_only_route`,
-    it dials no address at which the destination does not respond.
+    it dials no address at which the destination does not respond. `slowdown` multiplies the idle interval.
     """
     unused_s = ALERT_INTERVAL_S if is_alert else IDLE_INTERVAL_S * slowdown
     # The servers' signal passes only one of several gateways, and servers try the others by themselves.
