@@ -52,7 +52,9 @@ def add_peer_routes(
         assembly.share_group(f"the peer {domain}", domain, _add_services, services, limits)
         chains.append(_services_chain(domain))
     for name, endpoints in sorted(routes.servers.items()):
-        route = GatewayRoute(name, (name,), endpoints, clusters.REMOTE_CONNECT_TIMEOUT_S)
+        route = GatewayRoute(
+            name, (name,), endpoints, clusters.REMOTE_CONNECT_TIMEOUT_S, is_remote=True
+        )
         assembly.add(name, route_clusters, route, False, None)
         proxy = listeners.tcp_filter(
             f"mesh_gateway_remote_peering_servers.{name}",
