@@ -101,7 +101,7 @@ def test_a_site_that_hears_nobody_changes_neither_its_own_clusters_nor_another_s
     federation: Federation,
 ) -> None:
     """An overloaded site looks the same."""
-    federation.sleep(5)
+    federation.sleep(150)  # The suspicions of the joins end.
     before = {name: _clusters(federation, name) for name in ("a1", "c1", "d1")}
     federation.cut_link("dc3", "dc1")
     federation.cut_link("dc3", "dc2")

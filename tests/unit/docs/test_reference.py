@@ -126,7 +126,7 @@ LIMITS = [
         32,
     ),
     ("First dials for gossip", "256", "federation.transport.wan_transport:DIALS_MAX", 256),
-    ("An idle connection for gossip", "2 minutes", "federation.transport.packet_peer:IDLE_S", 120),
+    ("An idle connection for gossip", "8 minutes", "federation.transport.packet_peer:IDLE_S", 480),
 ]
 
 

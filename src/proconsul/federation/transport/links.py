@@ -10,7 +10,6 @@ import asyncio
 import logging
 import math
 import zlib
-from collections import deque
 from collections.abc import Collection
 
 from msgspec.structs import replace
@@ -30,6 +29,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import TokenBucket
 
 log = logging.getLogger("proconsul.federation")
 
@@ -43,8 +43,9 @@ GRACE_S = 15.0
 """For this long, a new link or a starting server may lack a route or a leader without a recorded failure."""
 SUSPICION_S = 120.0
 """A suspicion outlasts its cause by this time, so that a flapping link changes the gateways only once."""
-NEW_SUSPICIONS_MAX = 8
-"""The limit within `SUSPICION_S`, apart from relays. More suggest that our own gateway is overloaded."""
+SUSPICIONS_PER_S = 1 / 15
+SUSPICIONS_BURST = 8
+"""The limit for new suspicions, apart from those of relays. More suggest that our gateway is overloaded."""
 REPORT_WAIT_S = 600
 """How long a query for a relay's report blocks, and how often a relay of an older release is asked."""
 
@@ -66,7 +67,7 @@ class LinkMonitor:
         self._clock = asyncio.get_running_loop().time
         self._watches: dict[str, asyncio.Task[None]] = {}
         self._suspected_at: dict[str, float] = {}
-        self._raised_at = deque([-math.inf] * NEW_SUSPICIONS_MAX, NEW_SUSPICIONS_MAX)
+        self._new_suspicions = TokenBucket(SUSPICIONS_PER_S, SUSPICIONS_BURST)
         self._unreachable: dict[str, frozenset[str]] = {}
         """The last report of each relay."""
         self._report = _with_index(LinkReport())
@@ -170,7 +171,7 @@ class LinkMonitor:
         async with TaskScope("examine") as scope:
             if name in self._suspected_at:
                 self._suspect(name)
-            elif name in self.works:
+            else:
                 for relay in self._next_hops(name)[1:]:
                     _ = scope.spawn(relay, self._compare(name, relay))
             if await self._pings.call_any(self._routes.servers(name), PING_TIMEOUT_S):
@@ -193,15 +194,12 @@ class LinkMonitor:
     def _suspect(self, name: str) -> None:
         now = self._clock()
         is_relay = name in self._context.membership.roles.topology.relays
-        if name not in self._suspected_at and not is_relay:
-            if now - self._raised_at[0] < SUSPICION_S:
-                return
-            self._raised_at.append(now)
-        self._suspected_at[name] = now
+        if name in self._suspected_at or is_relay or self._new_suspicions.take(now):
+            self._suspected_at[name] = now
 
     def _publish(self) -> None:
         now = self._clock()
-        for name in sorted(self.works.keys() & self._detoured):
+        for name in sorted(self._watches.keys() & self._detoured):
             self._suspect(name)
         self._suspected_at = {
             name: at for name, at in self._suspected_at.items() if now - at < SUSPICION_S

@@ -89,7 +89,6 @@ class Memberlist:
         self._gossip_at: float | None = None
         """The earliest time for the next round of gossip; None while a timer for it is set."""
         self._rumour_at = 0.0
-        self._probe_ticks = 0
         self._push_pull_ticks = 0
         self._started = False
         self._throttle = Throttle()
@@ -356,8 +355,8 @@ class Memberlist:
 
     def _tick_probe(self, now: float) -> None:
         self._timers.add(now + self.config.probe_interval_s, self._tick_probe)
-        self._probe_ticks += 1
-        if not (self._is_calm(now) and self._probe_ticks % CALM_PROBE_TICKS):
+        ticks = round((now - self._prober.probed_at) / self.config.probe_interval_s)
+        if ticks >= CALM_PROBE_TICKS or not self._is_calm(now):
             self._prober.tick(now)
 
     def _is_calm(self, now: float) -> bool:

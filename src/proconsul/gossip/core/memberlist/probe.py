@@ -210,6 +210,8 @@ class Prober:
         self._seq_no = 0
         self._probing = False
         self._tick_missed = False
+        self.probed_at = 0.0
+        """When the last probe began."""
 
     def tick(self, now: float) -> None:
         """Handles the end of a probe interval. If a probe is still running, the next one starts after it."""
@@ -219,6 +221,7 @@ class Prober:
         node = self.membership.next_probe(now)
         if node is not None:
             self._probing = True
+            self.probed_at = now
             probe = _Probe(self, self._next_seq_no(), node)
             self._waiting[self._seq_no] = probe
             probe.start(now)
