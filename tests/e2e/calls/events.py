@@ -7,6 +7,7 @@ import json
 import secrets
 import signal
 import time
+from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
@@ -94,16 +95,23 @@ def _restart_only_agent(trial: Trial) -> None:
 
 
 def _failing_url(trial: Trial) -> None:
-    def ejections() -> int:
-        admins = [proxy.admin for proxy in trial.deployment.proxies()]
-        return sum(sum(admin.stats("ejections_enforced_total").values()) for admin in admins)
+    def ejections() -> Counter[str]:
+        return Counter(
+            {
+                f"{proxy.envoy.name}: {name}": count
+                for proxy in trial.deployment.proxies()
+                for name, count in proxy.admin.stats("ejections_enforced_total").items()
+            }
+        )
 
     with trial.calls() as traffic:
         before = ejections()
         traffic.burst("failing", 24)
         trial.linger()
         if ejected := ejections() - before:
-            trial.problems.append(f"healthy instances stay in use: {ejected} were ejected")
+            trial.problems.append(
+                f"healthy instances stay in use: these ejected some: {dict(ejected)}"
+            )
 
 
 def _starve(trial: Trial) -> None:

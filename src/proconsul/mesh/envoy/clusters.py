@@ -36,6 +36,8 @@ EJECTION_S = 8.0
 """An endpoint that has come back is used again within 10 s, since the others may fail next."""
 SERVER_EJECTION_S = (5.0, 30.0)
 """The first and the longest ejection on the routes of servers."""
+REMOTE_FAILURES = 3
+"""Across the WAN, fewer failed connects may be only a loss of packets. A call has one more attempt."""
 HTTP_FAILURES = 5
 """Envoy counts a request's timeout or reset like a failed connect. Each request that gets a connection
 resets the count, so slow requests reach this number only if they all end together."""
@@ -151,6 +153,11 @@ def new_cluster(
     if protocol in HTTP_PROTOCOLS:
         _set_http_options(cluster, protocol)
     return cluster
+
+
+def tolerate_loss(cluster: Cluster) -> None:
+    """Makes a gateway's cluster for calls across the WAN keep an endpoint despite lost packets."""
+    cluster.outlier_detection.consecutive_local_origin_failure.value = REMOTE_FAILURES
 
 
 def renew_connections(cluster: Cluster, protocol: str, idle_ms: int = 0) -> None:

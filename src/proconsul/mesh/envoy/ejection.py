@@ -46,6 +46,8 @@ def default_ejection(
             100 if has_fallback else (100 * sum(healthy) - 1) // total,
             REMOTE_TARGET_EJECTION_S if is_remote else clusters.EJECTION_S,
         )
+    if is_remote:
+        failures = max(failures, clusters.REMOTE_FAILURES)
     percent = next(step for step in _PERCENT_STEPS if step * total < 100 * max(first, 1))
     if is_http and percent and first * CONSUL_PERCENT >= 100:
         return Ejection(failures, CONSUL_PERCENT, counts_responses=True)

@@ -114,6 +114,8 @@ def route_clusters(
     )
     if route.for_servers:
         limits = {"max_connections": route.connections_max}
+    else:
+        clusters.tolerate_loss(cluster)
     clusters.set_limits(cluster, Settings(limits))
     _add_checks(cluster, route)
     if route.is_remote:

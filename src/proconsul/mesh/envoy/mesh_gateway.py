@@ -345,10 +345,8 @@ def _own_name_refusals(snapshot: MeshGatewaySnapshot) -> Iterable[bytes]:
 def _connect_timeout_s(
     snapshot: MeshGatewaySnapshot, round_trip_ms: int, *, for_servers: bool
 ) -> float:
-    hop_s = timeouts.hop_timeout_s(round_trip_ms)
-    if for_servers:
-        return max(hop_s, clusters.REMOTE_CONNECT_TIMEOUT_S)
-    return snapshot.connect_timeout_s or hop_s
+    hop_s = max(timeouts.hop_timeout_s(round_trip_ms), clusters.REMOTE_CONNECT_TIMEOUT_S)
+    return hop_s if for_servers else snapshot.connect_timeout_s or hop_s
 
 
 def _with_relays(

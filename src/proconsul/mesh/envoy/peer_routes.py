@@ -78,6 +78,7 @@ def _service_cluster(
 ) -> Part:
     cluster = clusters.new_cluster(name, timeouts.hop_timeout_s(timeouts.UNMEASURED_ROUND_TRIP_MS))
     clusters.limit_segments(cluster)
+    clusters.tolerate_loss(cluster)
     clusters.set_limits(cluster, Settings(limits))
     yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
 

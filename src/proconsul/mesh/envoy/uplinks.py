@@ -56,6 +56,7 @@ def _new_member(name: str, uplink: Uplink, limits: Mapping[str, int] | None) -> 
     cluster = clusters.new_cluster(name, uplink.connect_timeout_s, for_servers=uplink.for_servers)
     clusters.limit_segments(cluster)
     if not uplink.for_servers:
+        clusters.tolerate_loss(cluster)
         clusters.set_limits(cluster, Settings(limits))
     return cluster
 

@@ -216,6 +216,8 @@ def _add_stage(
         is_remote=used.is_remote or bool(used.peer),
         has_fallback=has_fallback,
     )
+    # A short timeout would blame a gateway for a packet that the link behind it has lost.
+    is_hurried = has_fallback or (has_choice and not used.is_remote)
     is_certain = any(row.has_local_endpoints and row.endpoints is not None for row in targets)
     cluster = _Cluster(
         name=name,
@@ -229,7 +231,7 @@ def _add_stage(
             for uri in sorted((target.identity, *target.aliases))
         ),
         protocol=upstream.chain.protocol,
-        connect_timeout_s=_connect_timeout_s(resolver, targets, has_choice=has_choice),
+        connect_timeout_s=_connect_timeout_s(resolver, targets, is_hurried=is_hurried),
         ejection=ejection,
         endpoints_wait_s=clusters.ENDPOINTS_WAIT_S
         if is_certain
@@ -249,15 +251,15 @@ def _add_stage(
 
 
 def _connect_timeout_s(
-    resolver: DiscoveryResolver, targets: Sequence[UpstreamTarget], *, has_choice: bool
+    resolver: DiscoveryResolver, targets: Sequence[UpstreamTarget], *, is_hurried: bool
 ) -> float:
-    """A configured timeout is kept. The default is below Consul's only if there is another endpoint."""
+    """A configured timeout is kept. The default is below Consul's only if `is_hurried`."""
     if resolver.connect_timeout_ns != CONNECT_TIMEOUT_NS:
         return resolver.connect_timeout_ns / 1e9
     timeout_s = timeouts.handshake_timeout_s(
         max(timeouts.UNMEASURED_ROUND_TRIP_MS if row.peer else row.round_trip_ms for row in targets)
     )
-    return timeout_s if has_choice else max(timeout_s, clusters.CONNECT_TIMEOUT_S)
+    return timeout_s if is_hurried else max(timeout_s, clusters.CONNECT_TIMEOUT_S)
 
 
 def _statistics(

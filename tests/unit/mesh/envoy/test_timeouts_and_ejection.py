@@ -73,6 +73,10 @@ def test_ejection_leaves_a_healthy_endpoint_and_counts_5xx_only_as_consul_does()
         )
 
 
+def test_one_failed_connect_across_the_wan_ejects_no_gateway() -> None:
+    assert default_ejection([2], 2, is_http=False, is_remote=True, has_fallback=False).failures == 3
+
+
 def test_a_passive_health_check_has_envoys_other_defaults() -> None:
     check = Settings({"MaxFailures": 3, "MaxEjectionPercent": 40})
     assert outlier_detection(Ejection(1, 75), check, is_peer=False) == OutlierDetection(

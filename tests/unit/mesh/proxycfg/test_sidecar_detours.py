@@ -30,13 +30,13 @@ def through(*hops: str) -> c.DatacenterIndexedCheckServiceNodes:
 @pytest.mark.parametrize(
     ("routes", "measured", "timeout_ms"),
     [
-        (through(), RoundTrips(), 3000),
+        (through(), RoundTrips(), 5000),
         (through(), RoundTrips(steps_ms={"dc2": 1000}), 6000),
-        (through("dc2"), RoundTrips(steps_ms={"dc3": 1000}), 3000),
-        (through("dc2", "dc3"), RoundTrips(), 3750),
+        (through("dc2"), RoundTrips(steps_ms={"dc3": 1000}), 5000),
+        (through("dc2", "dc3"), RoundTrips(), 5000),
         (through("dc3"), RoundTrips(steps_ms={"dc3": 1000}), 9000),
-        (NoLeaderError(), NoLeaderError(), 3000),
-        (PermissionDeniedError(), UnknownMethodError("Internal.RoundTrips"), 3000),
+        (NoLeaderError(), NoLeaderError(), 5000),
+        (PermissionDeniedError(), UnknownMethodError("Internal.RoundTrips"), 5000),
     ],
 )
 async def test_the_connect_timeout_follows_the_slowest_route(
