@@ -3,7 +3,8 @@
     python -m bench.links [--before another/checkout/src] [--consul BINARY] [--paths outbound-only]
 
 Unless a row says otherwise, links have 20 Mbit/s, a round trip of 80 ms, 200 ms of queue and CUBIC. A relayed
-call crosses two links. Bytes are counted at the WAN side of the site's router, with all headers.
+call crosses two links. HTTP calls get 300 ms. Bytes are counted at the WAN side of the site's router,
+with all headers.
 """
 
 from __future__ import annotations
@@ -19,18 +20,22 @@ import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 from typing import cast
 
 from bench.idle import idle_gb_per_month
 from proconsul.dev import netns
 from proconsul.dev.programs import Programs
+from proconsul.mesh.proxycfg.pools import SETTLING_S
 from proconsul.testing.worlds import NetnsNetwork, Software, WanLink, World, Worlds, WorldSpec
 from tests.e2e.exchanges.topology import TUNNEL, Service, Topology, running_topology
 
 SERVICE = Service("files", "tcp", 8080)
+WEB = Service("web", "http", 8081)
 PLAIN = "plain TCP"
 LINK = WanLink(0.08, bytes_per_s=2.5e6, queue_s_max=0.2)
+HTTP_ROUND_TRIP_S = 0.3
 TRANSFER_S = 25.0
 CHUNK = bytes(1 << 16)
 ENDLESS_BYTES = 1 << 40
@@ -57,14 +62,17 @@ class Trial:
         self._site = self._world.host("dc3-g1" if path in (TUNNEL, "relay") else "dc2-g1")
         self._received_bytes = 0
 
-    async def run(self) -> dict[str, str]:
+    async def run(self, *, only_http: bool) -> dict[str, str]:
         """Returns the cells by their rows."""
         with ExitStack() as stack:
-            for home in self._topology.homes:
+            servers = (SERVICE, self._serve), (WEB, _serve_http)
+            for home, (service, serve) in product(self._topology.homes, servers):
                 with netns.entered(self._topology.namespace(home)):
-                    listener = socket.create_server(("", SERVICE.port))
-                stack.callback((await asyncio.start_server(self._serve, sock=listener)).close)
-            cells: dict[str, str] = {}
+                    listener = socket.create_server(("", service.port))
+                stack.callback((await asyncio.start_server(serve, sock=listener)).close)
+            cells = await self._http_calls()
+            if only_http:
+                return cells
             for measure in (
                 self._upload,
                 self._lossy,
@@ -86,12 +94,12 @@ class Trial:
                 self._received_bytes += len(data)
 
     @asynccontextmanager
-    async def _connect(self) -> AsyncIterator[Stream]:
+    async def _connect(self, service: Service = SERVICE) -> AsyncIterator[Stream]:
         if self._path == PLAIN:
             namespace = self._topology.namespace(self._world.host("dc1-g1"))
-            address = self._site.wan, SERVICE.port
+            address = self._site.wan, service.port
         else:
-            namespace, port = self._topology.entrance(self._path, SERVICE.name)
+            namespace, port = self._topology.entrance(self._path, service.name)
             address = "127.0.0.1", port
         with netns.entered(namespace):
             raw = socket.socket(proto=socket.IPPROTO_TCP)
@@ -133,6 +141,30 @@ class Trial:
                 await asyncio.sleep(0.5)
         self._network.shape_wan(link)
         self._received_bytes = 0
+
+    async def _http_calls(self) -> dict[str, str]:
+        """The client keeps its connection. Times are in round trips of the whole path."""
+        await self._shape(replace(LINK, round_trip_s=HTTP_ROUND_TRIP_S))
+        await asyncio.sleep(SETTLING_S)
+        round_trip_s = HTTP_ROUND_TRIP_S * (2 if self._path == "relay" else 1)
+        async with self._connect(WEB) as (reader, writer):
+
+            async def call(pause_s: float) -> float:
+                await asyncio.sleep(pause_s)
+                began = time.monotonic()
+                writer.write(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
+                response = await reader.readuntil(b"\r\n\r\n")
+                if not response.startswith(b"HTTP/1.1 200"):
+                    raise ConnectionError(response)
+                return (time.monotonic() - began) / round_trip_s
+
+            await call(0)
+            infrequent = [await call(10) for _ in range(6)]
+            steady = sorted([await call(0) for _ in range(100)])
+        return {
+            "An HTTP call every 10 s, mean round trips": f"{statistics.mean(infrequent):.1f}",
+            "Steady HTTP calls, p99 of round trips": f"{steady[98]:.1f}",
+        }
 
     async def _new_connections(self) -> dict[str, str]:
         await self._shape(LINK)
@@ -232,6 +264,12 @@ class Trial:
         }
 
 
+async def _serve_http(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer), suppress(*_FAILED, asyncio.CancelledError):
+        while await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+
 def _outcome(taken_s: float) -> str:
     return "whole" if math.isfinite(taken_s) else "fails"
 
@@ -247,7 +285,9 @@ def _cpu_s(pid: int) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-def _measure(programs: Programs, paths: Sequence[str], idle_s: float) -> dict[str, dict[str, str]]:
+def _measure(
+    programs: Programs, paths: Sequence[str], flags: argparse.Namespace
+) -> dict[str, dict[str, str]]:
     @contextmanager
     def started(spec: WorldSpec, network: NetnsNetwork) -> Iterator[World]:
         with World(spec, network, programs) as world:
@@ -260,15 +300,11 @@ def _measure(programs: Programs, paths: Sequence[str], idle_s: float) -> dict[st
 
     software = Software.CURRENT_CONSUL if programs.current_consul else Software.PROCONSUL
     proxied = [path for path in paths if path != PLAIN]
-    with running_topology(cast("Worlds", started), [SERVICE], proxied, software) as topology:
-        columns = {path: asyncio.run(Trial(topology, path).run()) for path in paths}
-    for path in proxied if idle_s else ():
-        rows = {"An idle site with three upstreams, GB a month": ["dc1"] * (path != "gateways")}
-        if software is Software.PROCONSUL:
-            rows["The same with two relays"] = ["dc1", "dc2"]
-        for row, relays in rows.items():
-            columns[path][row] = f"{idle_gb_per_month(programs, path, relays, idle_s):.2f}"
-    return columns
+    with running_topology(cast("Worlds", started), [SERVICE, WEB], proxied, software) as topology:
+        return {
+            path: asyncio.run(Trial(topology, path).run(flags.idle, only_http=flags.http))
+            for path in paths
+        }
 
 
 def main() -> None:
@@ -281,17 +317,15 @@ def main() -> None:
     parser.add_argument(
         "--consul", help="the binary of Consul 1.16, which has only direct gateways"
     )
-    parser.add_argument(
-        "--idle", type=float, default=620, help="seconds to count each cell of idle traffic, or 0"
-    )
+    parser.add_argument("--http", action="store_true", help="measure only the rows of HTTP calls")
     flags = parser.parse_args()
-    columns = _measure(Programs(), flags.paths, flags.idle) if flags.paths else {}
+    columns = _measure(Programs(), flags.paths, flags) if flags.paths else {}
     if flags.before:
         earlier = OtherBuild(source=os.path.abspath(flags.before))
-        columns[f"{TUNNEL}, before"] = _measure(earlier, [TUNNEL], flags.idle)[TUNNEL]
+        columns[f"{TUNNEL}, before"] = _measure(earlier, [TUNNEL], flags)[TUNNEL]
     if flags.consul:
         consul = Programs(current_consul=flags.consul)
-        columns["Consul"] = _measure(consul, ["gateways"], flags.idle)["gateways"]
+        columns["Consul"] = _measure(consul, ["gateways"], flags)["gateways"]
     print(f"| | {' | '.join(columns)} |\n|---|{'---|' * len(columns)}")
     for row in dict.fromkeys(row for cells in columns.values() for row in cells):
         print(f"| {row} | {' | '.join(cells.get(row, '') for cells in columns.values())} |")

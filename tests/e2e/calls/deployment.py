@@ -33,6 +33,7 @@ from proconsul.dev.mesh import Json, Mesh, upstream
 from proconsul.dev.process import Process
 from proconsul.dev.spec import GATEWAY_SERVICE
 from proconsul.dev.waiting import Missing, until
+from proconsul.mesh.envoy.pools import POOL_HINT
 from proconsul.testing.worlds import (
     Api,
     DatacenterSpec,
@@ -54,6 +55,7 @@ from tests.e2e.calls.entries import (
     entry,
 )
 from tests.e2e.calls.plan import (
+    ACROSS_THE_WAN,
     ALL_SERVICES,
     CANARY,
     EXTERNAL,
@@ -250,6 +252,15 @@ class Deployment:
                         raise Missing(f"{proxy.envoy.name}: {line}")
 
         until(check, "the deployment is healthy", timeout_s, 1.0)
+
+    def check_pools(self) -> None:
+        """Raises `Missing` while connections across the WAN still age quickly, as they do after a change."""
+        for path in self.callers.keys() & {*ACROSS_THE_WAN} - {"terminating"} if self.ours else ():
+            dump = self.callers[path].admin.api.get(
+                "/config_dump", resource="dynamic_active_clusters", name_regex=r"(.*~)?api\..*"
+            )
+            if POOL_HINT not in str(dump):
+                raise Missing(path)
 
     def _start_application(self, host: Host, name: str, *listeners: str) -> Process:
         argv = [sys.executable, "-m", application.__name__, name, str(self.ledger), *listeners]

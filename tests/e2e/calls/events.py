@@ -21,7 +21,7 @@ from tests.e2e.calls.deployment import Deployment, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
 from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, TWINS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
-from tests.e2e.calls.verdict import RECOVERY_S, Stop
+from tests.e2e.calls.verdict import CHANGE_S, Stop
 
 QUIET_S = 60
 
@@ -91,7 +91,7 @@ def _restart_only_agent(trial: Trial) -> None:
     trial.linger()
     with trial.calls():
         outages.restart(trial, outages.Target(agents=[only.host]))
-        time.sleep(RECOVERY_S)
+        time.sleep(CHANGE_S)
 
 
 def _failing_url(trial: Trial) -> None:
@@ -155,7 +155,7 @@ def _revoke(paths: Sequence[str], trial: Trial) -> None:
     with trial.calls():
         _write_intentions(trial.deployment, ALL_SERVICES, rows)
         trial.facts.forbidden = dict.fromkeys(paths, trial.step("denied"))
-        time.sleep(RECOVERY_S + 3)
+        time.sleep(CHANGE_S + 3)
     trial.deployment.restore_entries()
     trial.linger()
 

@@ -29,7 +29,7 @@ Result = dict[str, Any]
 RESULTS = ROOT / "build" / "calls.jsonl"
 SLOW_S = 2 * INTERVAL_S
 """How long a slow request takes. One is in flight in every flow at almost all times."""
-WATCH_S = 2 * RECOVERY_S
+WATCH_S = RECOVERY_S + 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +55,7 @@ class Trial:
     @contextmanager
     def calls(self, slow_s: float = SLOW_S) -> Iterator[Traffic]:
         """Enters once every protocol works on every path, and slow requests are in flight."""
+        self.expect(self.deployment.check_pools, "callers keep their connections", 60)
         self.deployment.ledger.write_text("")
         traffic = Traffic(self.deployment.ports, self.deployment.layout.link.timeout_s, slow_s)
         self._calls = traffic.calls

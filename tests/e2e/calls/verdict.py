@@ -13,7 +13,10 @@ from dataclasses import dataclass, field
 
 from tests.e2e.calls.plan import PATHS, TWINS, service_of
 
-RECOVERY_S = 10.0
+RECOVERY_S = 15.0
+"""New calls work this long after an accident."""
+CHANGE_S = 10.0
+"""A denial or a maintenance holds for the calls that start this much later."""
 COUNTERS = ("lost", "cut", "repeated", "misdirected")
 
 
@@ -112,4 +115,4 @@ def _is_misdirected(call: Call, instance: str, service: str, facts: Facts) -> bo
     since = facts.forbidden.get(call.path, math.inf)
     if not call.connected_to:
         since = min(since, facts.withdrawn.get(instance, math.inf))
-    return call.started > since + RECOVERY_S
+    return call.started > since + CHANGE_S

@@ -18,7 +18,7 @@ POLL_S = 0.25
 QUIET_S = 3.0
 """The time for a change of the catalog to reach all callers. Each new call starts it again."""
 POOLED_S = 7.0
-"""The same while HTTP connections are open. Our proxies renew theirs within this time."""
+"""The same while HTTP connections are open. After a change, our proxies renew theirs within this time."""
 CHECK_S = 12.0
 """The usual checks have run again within this time."""
 SERVERS_S = 12.0

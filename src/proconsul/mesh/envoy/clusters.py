@@ -15,6 +15,7 @@ from envoy.config.cluster.v3 import circuit_breaker_pb2, outlier_detection_pb2
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3 import address_pb2, base_pb2, socket_option_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
+from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
@@ -42,7 +43,7 @@ HTTP_FAILURES = 5
 """Envoy counts a request's timeout or reset like a failed connect. Each request that gets a connection
 resets the count, so slow requests reach this number only if they all end together."""
 POOLED_S_MAX = 5.0
-"""After this time, a proxy sends new HTTP requests on a new connection. Running ones are not cut."""
+"""After this time, a proxy sends new HTTP requests on a new connection, unless `pools` keeps it."""
 ENDPOINTS_WAIT_S = 15.0
 """As in Consul, a new cluster starts without endpoints after this time. A busy Envoy may need seconds."""
 UNCERTAIN_ENDPOINTS_WAIT_S = 2.0
@@ -174,6 +175,11 @@ def _set_http_options(
     options = profile.pool_options(protocol, idle_ms)
     if age_s_max:
         options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(age_s_max))
+    set_pool_options(cluster, options)
+
+
+def set_pool_options(cluster: Cluster, options: HttpProtocolOptions) -> None:
+    """Replaces the cluster's settings for HTTP connections."""
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
 
 

@@ -43,6 +43,9 @@ ROOTS = frozenset({CLUSTER, LISTENER})
 """Envoy asks for all resources of these types. It asks for all others by name, when a cluster or a
 listener refers to them, and drops them together with the last reference."""
 
+RENEWAL_PREFIX = "renewal~"
+"""Envoy is also told of the removal of a filter with such a name, since it then uses the filter's default."""
+
 FROM_AGENT = ConfigSource(ads={}, resource_api_version="V3")
 """Tells Envoy to ask for a resource on the stream that it has already."""
 

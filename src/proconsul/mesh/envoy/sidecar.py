@@ -151,6 +151,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
         is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
+        # Each thread has its own pool. Exact balancing gives all infrequent calls to the first thread.
+        is_balanced |= upstream.is_distant
         assembly.add(
             bind.listener,
             _upstream_listener,

@@ -27,7 +27,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryResolver,
 )
 from proconsul.domain.mesh.rules import failover_order
-from proconsul.mesh.envoy import clusters, timeouts, tls
+from proconsul.mesh.envoy import clusters, pools, timeouts, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_detection
@@ -72,6 +72,10 @@ class UpstreamTarget(Struct, frozen=True):
     """If it is in another datacenter that is a branch, these roots replace ours. It is routed by SNI."""
     caller_datacenter: str = ""
     """The datacenter of the proxy, for its hints. It is empty for a peer."""
+    is_behind_gateways: bool = False
+    """True if it is in another datacenter, and the endpoints are mesh gateways."""
+    pool: pools.KeptPool | None = None
+    """Without it, HTTP connections are renewed every few seconds."""
 
     @property
     def is_healthy(self) -> bool:
@@ -100,6 +104,12 @@ class ResolvedUpstream(Struct, frozen=True):
         return Leases(
             {lease_name("peer", name): 0 for name in peered}, {f"peer/{ANY}": 0, **deleted}
         )
+
+    @property
+    def is_distant(self) -> bool:
+        """True if all its targets are in other datacenters or peers."""
+        named = (self.chain.targets or {}).items()
+        return all(target.peer or self.targets[key].is_remote for key, target in named)
 
     @property
     def is_plain(self) -> bool:
@@ -132,6 +142,7 @@ class _Cluster(Struct, frozen=True):
     branch: str
     caller_datacenter: str
     marks_visitors: bool
+    pool: pools.KeptPool | None
 
 
 def add_visitor_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
@@ -244,10 +255,17 @@ def _add_stage(
         branch=targets[0].datacenter if targets[0].branch_roots else "",
         caller_datacenter=targets[0].caller_datacenter,
         marks_visitors=upstream.is_for_visitors and targets[0].is_remote,
+        pool=_pool(stages),
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
     assembly.add(name, _cluster, cluster, () if are_separate else targets)
+
+
+def _pool(stages: Sequence[Sequence[UpstreamTarget]]) -> pools.KeptPool | None:
+    """Returns the pool of the first stage, unless several targets share it."""
+    pool = stages[0][0].pool if len(stages[0]) == 1 else None
+    return replace(pool, has_other_routes=True) if pool and len(stages) > 1 else pool
 
 
 def _connect_timeout_s(
@@ -295,13 +313,15 @@ def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
 def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     settings = Settings(wanted.config)
     priorities = _priorities(targets)
+    is_custom = wanted.is_plain and settings.text("envoy_cluster_json")
     # Servers in Go refuse a handshake that offers no protocol that they know.
     alpn = (
         *caller_hints(wanted.source, wanted.caller_datacenter),
         *([VISITOR_HINT] if wanted.marks_visitors else []),
+        *([pools.POOL_HINT] if wanted.pool and not is_custom else []),
         *clusters.alpn_of(wanted.protocol),
     )
-    if wanted.is_plain and settings.text("envoy_cluster_json"):
+    if is_custom:
         cluster = parse_resource(settings, "envoy_cluster_json", Cluster)
         socket = tls.calling(
             wanted.source,
@@ -334,7 +354,10 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     )
     cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
-    clusters.renew_connections(cluster, wanted.protocol)
+    if wanted.pool:
+        pools.keep_connections(cluster, wanted.protocol, wanted.pool)
+    else:
+        clusters.renew_connections(cluster, wanted.protocol)
     check = settings.block("passive_health_check")
     detection = outlier_detection(wanted.ejection, check, is_peer=bool(wanted.peer))
     cluster.outlier_detection.CopyFrom(detection)

@@ -1,15 +1,19 @@
-"""The queries about the links to other datacenters, from which timeouts and checks follow (ADR 50)."""
+"""The queries about the links to other datacenters, from which timeouts and pools follow (ADR 50, 81)."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import INTERVAL_S, slowest_route_ms
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN, TUNNEL_ROUND_TRIP_MS_MIN
+from proconsul.mesh.envoy.tunnels import TunnelledGateway
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
@@ -21,10 +25,14 @@ UNKNOWN_METHOD_S = 600.0
 
 @dataclass(frozen=True, slots=True)
 class SidecarRoute:
-    """The properties of a route on which a sidecar's timeouts depend. The default is a direct link."""
+    """The properties of a route on which a sidecar's clusters depend. The default is a direct link."""
 
     next_hops: tuple[str, ...] = ()
     round_trip_ms_min: int = 0
+    gateways: tuple[tuple[ClusterEndpoint | TunnelledGateway, ...], ...] = ()
+    """Those of each relay, and of the destination."""
+    is_redundant: bool = False
+    """True if a new connection may work while an open one is silently broken."""
 
 
 async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
@@ -41,27 +49,25 @@ async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
     return response.steps_ms or {}
 
 
-async def link_report(query: ProxyQuery) -> LinkReport:
-    """Returns a server's view of its links. Older servers have none, so Envoy's checks decide alone."""
+async def sidecar_routes(query: ProxyQuery) -> dict[str, SidecarRoute]:
+    """Returns the route of our gateways to each other datacenter."""
     query.make_optional()
-    try:
-        report = await query.next(methods.INTERNAL_LINKS, DCSpecificRequest())
-    except UnknownMethodError:
-        await asyncio.sleep(UNKNOWN_METHOD_S if query.value == LinkReport() else 0)
-        return LinkReport()
-    return LinkReport(suspected=report.suspected, avoided=report.avoided)
+    datacenters = await fetch.remote_datacenters(query)
+    return {name: _route(row, datacenters) for name, row in datacenters.items()}
 
 
-async def indirect_routes(query: ProxyQuery) -> dict[str, SidecarRoute]:
-    """Returns the routes to the datacenters that our gateways may reach through a tunnel or a relay."""
-    query.make_optional()
-    routes = {}
-    for row in (await fetch.remote_datacenters(query)).values():
-        if row.tunnelled:
-            routes[row.name] = SidecarRoute(row.next_hops, TUNNEL_ROUND_TRIP_MS_MIN)
-        elif {*row.next_hops} - {row.name}:
-            routes[row.name] = SidecarRoute(row.next_hops, DETOUR_ROUND_TRIP_MS_MIN)
-    return routes
+def _route(to: RemoteDatacenter, datacenters: Mapping[str, RemoteDatacenter]) -> SidecarRoute:
+    names = dict.fromkeys((*to.next_hops, to.name))
+    passed = (datacenters[name] for name in names if name in datacenters)
+    gateways = tuple(row.tunnelled or row.gateways for row in passed)
+    has_choice = len(to.next_hops) > 1 or any(len(group) > 1 for group in gateways)
+    # A tunnel may be dialled anew from another address. A branch cannot count another's gateways.
+    is_redundant = has_choice or bool(to.tunnelled) or to.is_sibling
+    if to.tunnelled:
+        return SidecarRoute(to.next_hops, TUNNEL_ROUND_TRIP_MS_MIN, gateways, is_redundant)
+    if len(names) > 1:
+        return SidecarRoute(to.next_hops, DETOUR_ROUND_TRIP_MS_MIN, gateways, is_redundant)
+    return SidecarRoute(gateways=gateways, is_redundant=is_redundant)
 
 
 async def outbound_only(query: ProxyQuery) -> frozenset[str]:
@@ -73,6 +79,6 @@ async def outbound_only(query: ProxyQuery) -> frozenset[str]:
 
 def sidecar_round_trip_ms(inputs: ProxyInputs, datacenter: str) -> int:
     """Returns the step that a sidecar allows for calls through gateways to another datacenter."""
-    route = (inputs.get(indirect_routes) or {}).get(datacenter, SidecarRoute())
+    route = (inputs.get(sidecar_routes) or {}).get(datacenter, SidecarRoute())
     measured = slowest_route_ms(inputs.get(round_trips_ms) or {}, datacenter, route.next_hops)
     return max(measured, route.round_trip_ms_min)

@@ -27,6 +27,7 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
+from proconsul.mesh.envoy import pooled_callers
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
 from proconsul.mesh.envoy.edge.gateway import api_gateway_resources
 from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
@@ -125,10 +126,12 @@ def _represented(proxy: NodeService) -> str:
 class _Builder:
     """Builds the resources of one proxy, and remembers from what."""
 
-    def __init__(self, shared: SharedParts) -> None:
+    def __init__(self, shared: SharedParts, envoy_version: tuple[int, ...] = ()) -> None:
+        self._can_keep_callers = envoy_version >= pooled_callers.ENVOY_VERSION_MIN
         self._parts = Assembly(shared)
         self._parts_with_options = Assembly()
         self._parts_with_extensions: Assembly | None = None
+        self._parts_with_renewal = Assembly()
         self.plan: ExtensionPlan | None = None
         self.snapshot: Any = None
         self.options = ProxyOptions()
@@ -153,9 +156,16 @@ class _Builder:
             built = build()
         if plan is not None:
             built = await compute(self._extend, built, plan)
+        if self._can_keep_callers and proxy.kind in (CONNECT_PROXY, TERMINATING_GATEWAY):
+            built = await self._keep_callers(built)
         # A mesh gateway selects its other clusters by server name, so a removed one would get new calls.
         prefix = CLUSTER_PREFIX if proxy.kind == MESH_GATEWAY else ""
         return replace(built, cluster_grace_s=CLUSTER_GRACE_S, grace_prefix=prefix)
+
+    async def _keep_callers(self, built: ResourceSet) -> ResourceSet:
+        keep = partial(pooled_callers.keep_callers, built, self._parts_with_renewal)
+        size = sum(len(row.body) for row in pooled_callers.guarded_listeners(built))
+        return keep() if size <= SMALL_SNAPSHOT_BYTES else await compute(keep)
 
     def _extend(self, built: ResourceSet, plan: ExtensionPlan) -> ResourceSet:
         from proconsul.mesh.envoy.extensions.apply import apply_extensions
@@ -270,7 +280,7 @@ class ProxySource:
         self, proxy_id: str, token: str, state: ProxyState
     ) -> AsyncGenerator[ResourceSet, None]:
         inputs = state.inputs
-        builder = _Builder(self._shared)
+        builder = _Builder(self._shared, inputs.envoy_version)
         wake = partial(inputs.changed.set)  # it must differ from the callback of the standby
         unsubscribe = self._registry.subscribe(wake, proxy_id)
         resources = ResourceSet()

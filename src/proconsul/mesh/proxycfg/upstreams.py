@@ -28,6 +28,7 @@ from proconsul.mesh.proxycfg.imports import ImportedService
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.mesh.proxycfg.peer_targets import PeerTargets
+from proconsul.mesh.proxycfg.pools import Pools
 
 
 class Upstreams:
@@ -50,6 +51,7 @@ class Upstreams:
         self._trust_domain = trust.domain
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
+        self._roots_pem = trust.roots_pem
         self._branches = trust.branches
         self._naming_domain = inputs.naming_domain(trust.domain)
         self._owners: dict[str, str] = {}
@@ -70,20 +72,22 @@ class Upstreams:
         )
         if chain is None:
             return None
+        pools = self._pools(chain, overrides)
         targets = {}
         renamed = {}
         for key, target in (chain.targets or {}).items():
             if target.peer:
                 imported = self.peers.service(target.peer, target.service)
-                targets[key] = self.peers.target(
+                resolved = self.peers.target(
                     target.peer, target.service, imported, target.mesh_gateway.mode
                 )
+                targets[key] = pools.to_peer(resolved, imported)
                 renamed[key] = replace(target, name=self._peer_cluster(chain, key, targets[key]))
                 continue
             found = self._inputs.get(
                 fetch.instances, target.service, target.datacenter, target.subset, True
             )
-            targets[key] = self._checked_target(target, found)
+            targets[key] = pools.to_datacenter(self._checked_target(target, found), found)
             name = target.name
             if not name.endswith(self._naming_domain) and (domain := trust_domain_of([name])):
                 name = name.removesuffix(domain) + self._naming_domain
@@ -110,7 +114,14 @@ class Upstreams:
         resolved = self.peers.target(peer, name, found, gateway.mode)
         cluster = self._peer_cluster(_chain_to(target, overrides), name, resolved)
         chain = _chain_to(replace(target, name=cluster), overrides)
+        resolved = self._pools(chain, overrides).to_peer(resolved, found)
         return ResolvedUpstream(chain, {name: resolved}, wanted.config)
+
+    def _pools(
+        self, chain: chains.CompiledDiscoveryChain, overrides: DiscoveryChainRequest
+    ) -> Pools:
+        name = f"{chain.start_node} in {chain.datacenter} by {overrides.override_mesh_gateway.mode}"
+        return Pools(self._inputs, name, chain.protocol, self._roots_pem)
 
     def _peer_cluster(
         self, chain: chains.CompiledDiscoveryChain, key: str, resolved: UpstreamTarget
@@ -181,6 +192,7 @@ class Upstreams:
         if self._query_overrides.setdefault(cluster, overrides) != overrides:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = replace(_chain_to(target, overrides), customization_hash=digest)
+        pools = self._pools(chain, overrides)
         found = self._inputs.get(fetch.prepared_query, name, datacenter)
         if found is not None and self._is_other_branch(datacenter):
             # A branch's own query may lead only to that branch.
@@ -192,6 +204,7 @@ class Upstreams:
             imported = self.peers.service(found.peer, found.service)
             mode = mode or self._configured_mode(found)
             resolved = self.peers.target(found.peer, found.service, imported, mode, selected)
+            resolved = pools.to_peer(resolved, imported)
             return ResolvedUpstream(chain, {name: resolved}, wanted.config)
         if found is not None:
             target = chains.DiscoveryTarget(
@@ -200,7 +213,7 @@ class Upstreams:
                 mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
-        targets = {name: self._target(target, found)}
+        targets = {name: pools.to_datacenter(self._target(target, found), found)}
         return ResolvedUpstream(chain, targets, wanted.config)
 
     def _is_other_branch(self, datacenter: str) -> bool:
@@ -279,6 +292,7 @@ class Upstreams:
             has_local_endpoints=through == self._datacenter,
             is_remote=is_remote,
             branch_roots=branch_roots,
+            is_behind_gateways=True,
             caller_datacenter=self._datacenter,
         )
 

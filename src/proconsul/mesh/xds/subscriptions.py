@@ -28,6 +28,7 @@ from proconsul.mesh.envoy.resources import (
     DESTINATIONS,
     ENDPOINT,
     ENTRANCES,
+    FILTER,
     LISTENER,
     ROOTS,
     SENDING_ORDER,
@@ -176,6 +177,7 @@ class Subscriptions:
         return TypeState(
             referred=request.type_url in _REFERRED,
             target=(self._target or ResourceSet()).of_type(request.type_url),
+            has_filters=request.type_url == FILTER,
             # A first request without names asks for all resources, but only of these types.
             wildcard=not request.subscribe and request.type_url in ROOTS,
             has_responded=bool(request.initial_versions),

@@ -11,7 +11,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
 
-from proconsul.mesh.envoy.resources import XdsResource
+from proconsul.mesh.envoy.resources import RENEWAL_PREFIX, XdsResource
 
 WILDCARD = "*"
 RESPONSE_BYTES_MAX = 4 << 20
@@ -31,6 +31,7 @@ class TypeState:
     """Whether these are resources that Envoy drops by itself, with the last reference to them."""
     target: Mapping[str, XdsResource]
     """The resources that exist."""
+    has_filters: bool = False
     wildcard: bool = False
     names: set[str] = field(default_factory=set)
     sent: dict[str, str] = field(default_factory=dict)
@@ -73,7 +74,8 @@ class TypeState:
         A listener of Envoy 1.40 never starts if it is told that its routes do not exist. Without a response
         it starts after 15 s.
         """
-        if not self.referred and name not in self.target:
+        is_reported = not self.referred or (self.has_filters and name.startswith(RENEWAL_PREFIX))
+        if is_reported and name not in self.target:
             self.missing[name] = None
 
     def owed(self) -> list[XdsResource]:

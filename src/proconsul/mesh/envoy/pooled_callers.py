@@ -1,0 +1,139 @@
+"""Lets our callers keep an HTTP connection until the settings that admitted it change (ADR 81).
+
+A filter chain gets a *renewal filter*, a separate resource (ECDS) that is named after those settings and does
+nothing. When they change, the resource disappears. Envoy then runs the filter's default, which closes each
+connection of the retired chain after its next response. This step comes last, so that it sees all settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.extensions.filters.http.lua.v3.lua_pb2 import Lua
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+    HttpFilter,
+)
+from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import DownstreamTlsContext
+
+from proconsul.mesh.envoy import pools
+from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.http import RBAC_FILTER
+from proconsul.mesh.envoy.resources import (
+    FILTER,
+    FROM_AGENT,
+    LISTENER,
+    RENEWAL_PREFIX,
+    RESOURCE_BYTES_MAX,
+    SECRET,
+    ResourceSet,
+    XdsResource,
+    digest_of,
+    edit_configs,
+    encode,
+    pack,
+)
+
+ENVOY_VERSION_MIN = (1, 37)
+"""Earlier releases lack the function that the script calls."""
+CONNECTION_S_MAX = pools.AGE_S_MAX + 300
+"""Our callers leave earlier, so this ends only the connections of others that offer our hints."""
+_SCRIPT = """\
+function envoy_on_request(call) call:streamInfo():drainConnectionUponCompletion() end
+function envoy_on_response() end
+"""
+
+
+def guarded_listeners(resources: ResourceSet) -> list[XdsResource]:
+    """Returns the listeners that check HTTP requests, unless further chains could make them too large."""
+    mark = RBAC_FILTER.encode()
+    listeners = resources.of_type(LISTENER).values()
+    return [
+        row for row in listeners if len(row.body) < RESOURCE_BYTES_MAX // 3 and mark in row.body
+    ]
+
+
+def keep_callers(resources: ResourceSet, assembly: Assembly) -> ResourceSet:
+    """Returns the resources of a sidecar or terminating gateway with renewal filters.
+
+    Use an assembly of its own.
+    """
+    secrets = {name: row.version for name, row in resources.of_type(SECRET).items()}
+    for listener in guarded_listeners(resources):
+        assembly.add(listener.name, _listener, listener, secrets, "")
+    added = assembly.finish()
+    merged = {url: {**resources.of_type(url), **added.of_type(url)} for url in (LISTENER, FILTER)}
+    problems = resources.problems + added.problems
+    return replace(resources, by_type={**resources.by_type, **merged}, problems=problems)
+
+
+def _listener(resource: XdsResource, secrets: Mapping[str, str], salt: str) -> list[XdsResource]:
+    """Returns the listener, and then its renewal filters."""
+    listener = Listener.FromString(resource.body)
+    names = set()
+    for chain in list(listener.filter_chains):
+        if settings := _settings(chain, secrets):
+            name = RENEWAL_PREFIX + digest_of(settings + salt.encode(), 12)
+            names.add(name)
+            _add_renewal(_chain_for_pools(listener, chain), name)
+    filters = [
+        XdsResource.of(name, TypedExtensionConfig(name=name, typed_config=pack(Lua())))
+        for name in sorted(names)
+    ]
+    fallback = None
+    if resource.fallback:
+        # It may equal an earlier version of the listener, whose connections must not count as current.
+        fallback, *others = _listener(resource.fallback, secrets, resource.version)
+        filters += others
+    kept = XdsResource.of(resource.name, listener)
+    return [replace(kept, fallback=fallback, problems=resource.problems), *filters]
+
+
+def _settings(chain: FilterChain, secrets: Mapping[str, str]) -> bytes | None:
+    """Returns what a chain's open connections keep, or None unless they age. Leases cover the callers."""
+    manager = HttpConnectionManager()
+    if not any(entry.typed_config.Unpack(manager) for entry in chain.filters):
+        return None
+    context = DownstreamTlsContext()
+    chain.transport_socket.typed_config.Unpack(context)
+    common = context.common_tls_context
+    anchors = common.combined_validation_context.validation_context_sds_secret_config.name
+    if not (manager.http1_safe_max_connection_duration and anchors in secrets):
+        return None
+    filters = [encode(entry) for entry in chain.filters if not entry.name.endswith(".rbac")]
+    return b"".join([*filters, encode(common.tls_params), secrets[anchors].encode()])
+
+
+def _chain_for_pools(listener: Listener, chain: FilterChain) -> FilterChain:
+    """Adds a copy of a chain that Consul's callers use, because only its age moves their connections.
+
+    Envoy counts connections for each chain, so a chain with a limit gets no copy.
+    """
+    has_limit = any(entry.name.endswith(".connection_limit") for entry in chain.filters)
+    if has_limit or chain.filter_chain_match.application_protocols:
+        return chain
+    copy = listener.filter_chains.add()
+    copy.CopyFrom(chain)
+    copy.name += f"~{pools.POOL_HINT}"
+    copy.filter_chain_match.application_protocols.append(pools.POOL_HINT)
+    return copy
+
+
+def _add_renewal(chain: FilterChain, name: str) -> None:
+    closing = pack(Lua(default_source_code={"inline_string": _SCRIPT}))
+    renewal = HttpFilter(
+        name=name,
+        config_discovery={
+            "config_source": FROM_AGENT,
+            "type_urls": [closing.type_url],
+            "default_config": closing,
+            "apply_default_config_without_warming": True,  # No denial waits for the resource.
+        },
+    )
+    for manager in edit_configs(chain.filters, HttpConnectionManager):
+        manager.http_filters.insert(0, renewal)  # It must also see the requests that are denied.
+        manager.common_http_protocol_options.max_connection_duration.FromSeconds(CONNECTION_S_MAX)

@@ -1,0 +1,82 @@
+"""Decides whether a proxy keeps its HTTP connections to another datacenter or a peer (ADR 81).
+
+It keeps them only while it would learn of every planned change on their route. Otherwise they age quickly.
+"""
+
+from __future__ import annotations
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.mesh.envoy.pools import KeptPool
+from proconsul.mesh.envoy.resources import digest_of
+from proconsul.mesh.envoy.upstreams import UpstreamTarget
+from proconsul.mesh.proxycfg import fetch, links
+from proconsul.mesh.proxycfg.imports import ImportedService
+from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.queries import ProxyQuery
+
+SETTLING_S = 20.0
+"""Connections age quickly for this long after a change, since a gateway may learn of it later than we do."""
+
+
+async def jwt_providers(query: ProxyQuery, service: str) -> tuple[JWTProviderConfigEntry, ...]:
+    """Returns the providers of a service's intentions, whose changes apply only to new connections."""
+    query.make_optional()
+    return tuple((await fetch.access(query, service, False)).providers)
+
+
+class Pools:
+    """Adds a `KeptPool` to the targets of one upstream that allow it."""
+
+    def __init__(self, inputs: ProxyInputs, upstream: str, protocol: str, roots_pem: str) -> None:
+        """`upstream` must differ for upstreams of one proxy that reach a target by different endpoints."""
+        self._inputs = inputs
+        self._is_http = protocol in HTTP_PROTOCOLS
+        self._roots_pem = roots_pem
+        self._upstream = upstream
+
+    def to_datacenter(
+        self, target: UpstreamTarget, found: fetch.Instances | None
+    ) -> UpstreamTarget:
+        """A local handshake costs little. Consul's sidecars apply a denial only to new connections."""
+        if not (
+            self._is_http and target.is_remote and target.endpoints and found and found.endpoints
+        ):
+            return target
+        if found.may_run_consul:
+            return target
+        if (providers := self._inputs.get(jwt_providers, found.service)) is None:
+            return target
+        admission = target.branch_roots or self._roots_pem, providers
+        if not target.is_behind_gateways:
+            version = self._settled_version(target, admission)
+            return replace(target, pool=KeptPool(version)) if version else target
+        route = (self._inputs.get(links.sidecar_routes) or {}).get(target.datacenter)
+        if route is None:
+            return target
+        version = self._settled_version(target, (admission, found.endpoints, route.gateways))
+        pool = KeptPool(version, route.is_redundant, hides_instances=len(found.endpoints) > 1)
+        return replace(target, pool=pool) if version else target
+
+    def to_peer(self, target: UpstreamTarget, found: ImportedService) -> UpstreamTarget:
+        """A peer's gateway chooses an instance for each request, if the peer exports the service as HTTP."""
+        is_exported_as_http = found.names and found.names.protocol in HTTP_PROTOCOLS
+        if not (self._is_http and is_exported_as_http and target.roots):
+            return target
+        version = self._settled_version(target, (target.roots.roots_pem, found.endpoints))
+        pool = KeptPool(version, has_other_routes=len(found.endpoints) > 1)
+        return replace(target, pool=pool) if version else target
+
+    def _settled_version(self, target: UpstreamTarget, facts: object) -> str:
+        """Returns a digest of the facts, or "" for `SETTLING_S` after their last change.
+
+        A series of changes thus replaces the cluster only twice.
+        """
+        # Envoy keeps the idle connections to a critical endpoint, for which a drain would wait.
+        version = digest_of(msgpack.encode((facts, target.endpoints), order="sorted"), 8)
+        name = f"the pool of {self._upstream} to {target.sni}"
+        recent = self._inputs.linger(name, frozenset({version}), SETTLING_S)
+        return version if len(recent) == 1 else ""
