@@ -16,6 +16,7 @@ from proconsul.dev.api import Api
 from proconsul.dev.detour_proof import wait_for_route
 from proconsul.dev.mesh import Mesh, call, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.mesh.envoy.pools import REDUNDANT_STALE_S_MAX
 from proconsul.testing.worlds import NetnsNetwork, World
 from tests.e2e.e2e_support import QUIET_MACHINE, cluster_stat
 
@@ -137,6 +138,8 @@ class Link:
             for kind in kinds:
                 if kind not in times and not self._is_relayed(relay, kind):
                     times[kind] = time.monotonic() - began
+            if {*kinds} - times.keys() == {"http"}:  # Its connection stays while it is in use.
+                time.sleep(REDUNDANT_STALE_S_MAX)
             if len(times) < len(kinds):
                 raise Missing(f"only {list(times)} do")
 

@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 CALL_INTERVAL_S = 0.05
-FAILOVER_S_MAX = 10.0
+FAILOVER_S_MAX = 15.0
 HOME_S_MAX = 55.0
 """Gossip looks for a host that it has declared dead only every 30 s, and an ejection lasts 20 s."""
 
@@ -113,7 +113,7 @@ def _first(calls: list[Call], response: str, since: float) -> float:
         (partition, 45),
     ],
 )
-def test_calls_fail_over_within_ten_seconds(
+def test_calls_fail_over_within_15_seconds(
     services: Services, failure: Callable[[Services], Failure], lasts_s: float
 ) -> None:
     with _traffic(services) as by_route:

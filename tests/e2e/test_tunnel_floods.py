@@ -14,6 +14,7 @@ import pytest
 from h2.connection import H2Connection
 
 from proconsul.dev import netns
+from proconsul.mesh.envoy.pools import REDUNDANT_STALE_S_MAX
 from tests.e2e.nat_sites import nat_sites
 from tests.e2e.setup_federation import Node
 from tests.e2e.test_outbound_only import WRITE, _add_service
@@ -102,7 +103,7 @@ def _flood(stack: ExitStack, hub: Node, shop: Node, method: str, count: int) -> 
 
 
 def _expect_private_calls(hub: Node) -> None:
-    time.sleep(6)  # The pooled connection has then expired.
+    time.sleep(REDUNDANT_STALE_S_MAX + 1)  # The pooled connection has then expired.
     assert hub.run(f"{CALL}/[1-10] --parallel --no-progress-meter") == "hello" * 10
     hub.run(f"{WRITE}shop1 -m 20")
 

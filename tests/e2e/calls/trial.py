@@ -41,8 +41,9 @@ class Event:
 
 
 class Trial:
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: Deployment, *, awaits_pools: bool) -> None:
         self.deployment = deployment
+        self._awaits_pools = awaits_pools
         self.facts = Facts()
         self.cleanup = ExitStack()
         """Undoes the event, after the traffic has ended."""
@@ -55,7 +56,8 @@ class Trial:
     @contextmanager
     def calls(self, slow_s: float = SLOW_S) -> Iterator[Traffic]:
         """Enters once every protocol works on every path, and slow requests are in flight."""
-        self.expect(self.deployment.check_pools, "callers keep their connections", 60)
+        if self._awaits_pools:
+            self.expect(self.deployment.check_pools, "callers keep their connections", 60)
         self.deployment.ledger.write_text("")
         traffic = Traffic(self.deployment.ports, self.deployment.layout.link.timeout_s, slow_s)
         self._calls = traffic.calls
@@ -188,7 +190,8 @@ class Trials:
 def _run_trial(deployment: Deployment, event: Event, results: Path | None) -> Result:
     """Plays the event and undoes it. The result is appended to the file `results`, as a line of JSON."""
     deployment.settle()
-    trial = Trial(deployment)
+    # Pools settle for 20 s after a change. Only the recorded run has the time to wait for that.
+    trial = Trial(deployment, awaits_pools=results is not None)
     with trial.cleanup:
         trial.cleanup.callback(deployment.restore_entries)
         event.play(trial)

@@ -17,7 +17,7 @@ AGE_S_MAX = 600
 """Calls then return from a detour, and certificates are checked again."""
 STALE_S_MAX = 45
 """No new call takes a connection that has been broken for this long, even without an agent."""
-REDUNDANT_STALE_S_MAX = 14
+REDUNDANT_STALE_S_MAX = 13
 """The same if a new connection may find another route, and no catalog would report the failure in time."""
 SPREAD_REQUESTS = 150
 """An HTTP/1 connection then gives way to one to another instance. Under 1% of calls wait for that."""

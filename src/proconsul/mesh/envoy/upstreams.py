@@ -141,6 +141,7 @@ class _Cluster(Struct, frozen=True):
     peer: str
     branch: str
     caller_datacenter: str
+    dials_wan: bool
     marks_visitors: bool
     pool: pools.KeptPool | None
 
@@ -255,6 +256,7 @@ def _add_stage(
         branch=targets[0].datacenter if targets[0].branch_roots else "",
         caller_datacenter=targets[0].caller_datacenter,
         marks_visitors=upstream.is_for_visitors and targets[0].is_remote,
+        dials_wan=any(row.is_remote and not row.has_local_endpoints for row in targets),
         pool=_pool(stages),
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
@@ -338,7 +340,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
             yield assignment(name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
-    if wanted.peer or any(row.is_remote and not row.has_local_endpoints for row in targets):
+    if wanted.peer or wanted.dials_wan:
         clusters.limit_segments(cluster)
     cluster.alt_stat_name = wanted.statistics
     balance_cluster(cluster, wanted.balancer)

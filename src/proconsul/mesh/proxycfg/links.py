@@ -1,4 +1,4 @@
-"""The queries about the links to other datacenters, from which timeouts and pools follow (ADR 50, 81)."""
+"""The queries about links to other datacenters, for timeouts, pools and checks (ADR 50, 81, 82)."""
 
 from __future__ import annotations
 
@@ -47,6 +47,17 @@ async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
         await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
         return query.value or {}
     return response.steps_ms or {}
+
+
+async def link_report(query: ProxyQuery) -> LinkReport:
+    """Returns a server's view of its links. Older servers have none, so Envoy's checks decide alone."""
+    query.make_optional()
+    try:
+        report = await query.next(methods.INTERNAL_LINKS, DCSpecificRequest())
+    except UnknownMethodError:
+        await asyncio.sleep(UNKNOWN_METHOD_S if query.value == LinkReport() else 0)
+        return LinkReport()
+    return LinkReport(suspected=report.suspected, avoided=report.avoided)
 
 
 async def sidecar_routes(query: ProxyQuery) -> dict[str, SidecarRoute]:

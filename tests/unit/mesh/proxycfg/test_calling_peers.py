@@ -181,7 +181,7 @@ async def test_a_prepared_query_that_fails_over_calls_the_instances_that_it_has_
     assert addresses(found, name) == ["198.51.100.3:8443"]
 
 
-async def test_new_roots_and_new_gateways_change_no_listener_and_no_cluster() -> None:
+async def test_new_roots_and_new_gateways_renew_the_pool_and_change_no_listener() -> None:
     async with serving(caller(TO_EAST)) as cluster:
         cluster.peer(bundle("east"), imported("db", "east", protocol="http"))
         before = await cluster.resources()
@@ -193,7 +193,9 @@ async def test_new_roots_and_new_gateways_change_no_listener_and_no_cluster() ->
     assert addresses(after, EAST_DB) == ["198.51.100.7:8443"]
     assert root("next").encode() in after.of_type(SECRET)["roots:east"].body
     for found in cluster.seen:
-        assert all(found.of_type(kind) == before.of_type(kind) for kind in (LISTENER, CLUSTER))
+        assert found.of_type(LISTENER) == before.of_type(LISTENER)
+    assert decoded(before, Cluster)[EAST_DB].HasField("metadata")
+    assert not decoded(after, Cluster)[EAST_DB].HasField("metadata")
 
 
 async def test_only_a_deletion_replaces_the_listener_that_fails_over_to_a_peer() -> None:

@@ -188,7 +188,7 @@ async def test_a_sidecar_calls_an_outbound_only_site_through_its_own_gateways(mo
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("fields", "timeout_ms"), [({"is_relay": True}, 3000), (AT_RELAY, 5250)])
+@pytest.mark.parametrize(("fields", "timeout_ms"), [({"is_relay": True}, 5000), (AT_RELAY, 5250)])
 async def test_a_handshake_gets_more_time_in_a_tunnel_than_on_a_near_link(
     fields: dict[str, Any], timeout_ms: int
 ) -> None:
