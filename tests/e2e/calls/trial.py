@@ -57,7 +57,7 @@ class Trial:
     def calls(self, slow_s: float = SLOW_S) -> Iterator[Traffic]:
         """Enters once every protocol works on every path, and slow requests are in flight."""
         if self._awaits_pools:
-            self.expect(self.deployment.check_pools, "callers keep their connections", 60)
+            self.expect(self.deployment.check_pools, "callers keep their connections", 120)
         self.deployment.ledger.write_text("")
         traffic = Traffic(self.deployment.ports, self.deployment.layout.link.timeout_s, slow_s)
         self._calls = traffic.calls

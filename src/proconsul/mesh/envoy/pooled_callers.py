@@ -22,7 +22,7 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import DownstreamTlsConte
 
 from proconsul.mesh.envoy import pools
 from proconsul.mesh.envoy.assembly import Assembly
-from proconsul.mesh.envoy.http import RBAC_FILTER
+from proconsul.mesh.envoy.http import CALLER_CONNECTION_S_MAX, RBAC_FILTER
 from proconsul.mesh.envoy.resources import (
     FILTER,
     FROM_AGENT,
@@ -42,10 +42,21 @@ ENVOY_VERSION_MIN = (1, 37)
 """Earlier releases lack the function that the script calls."""
 CONNECTION_S_MAX = pools.AGE_S_MAX + 300
 """Our callers leave earlier, so this ends only the connections of others that offer our hints."""
-_SCRIPT = """\
-function envoy_on_request(call) call:streamInfo():drainConnectionUponCompletion() end
-function envoy_on_response() end
+_SCRIPT = f"""\
+local since = {{}}
+function envoy_on_request(call)
+  call:streamInfo():drainConnectionUponCompletion()
+  local caller = call:streamInfo():downstreamDirectRemoteAddress()
+  since[caller] = since[caller] or os.time()
+  if os.time() - since[caller] >= {CALLER_CONNECTION_S_MAX} then
+    call:respond({{[":status"] = "503"}})
+  end
+end
+function envoy_on_response(call)
+  since[call:streamInfo():downstreamDirectRemoteAddress()] = nil
+end
 """
+"""Envoy begins to drain with the response, which an HTTP/2 caller could avoid by cancelling each request."""
 
 
 def guarded_listeners(resources: ResourceSet) -> list[XdsResource]:
