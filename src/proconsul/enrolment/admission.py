@@ -106,4 +106,4 @@ def with_relayed_branch(roles: Roles, name: str, primary: str, now_s: int) -> Ro
     """Returns the roles in which a datacenter is a branch. Without other relays, the primary is one."""
     old = roles.topology
     new = old.changed(old.relays or [primary], (*old.spokes, name), now_s)
-    return roles.with_topology(new).with_branch(name)
+    return roles.with_branch(name).with_topology(new)

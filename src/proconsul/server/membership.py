@@ -20,6 +20,7 @@ from proconsul.domain.federation.pruning import exposed_signers, server_revocati
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.federation.unrelated_branches import without_unknown_branches
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
@@ -104,6 +105,8 @@ class MembershipTracker:
     def learn_from(self, sender: str, updates: Membership) -> None:
         """Merges the well-formed updates. The caller has checked that this datacenter may report them."""
         now_ns = self._context.unix_ns()
+        if updates.endorsements and self._context.is_branch:
+            updates = without_unknown_branches(self.current, updates, self._identity.datacenter)
         self.learn(well_formed(self.current, self.policy, sender, updates, now_ns=now_ns), sender)
 
     def learn(self, other: Membership, sender: str = "", *, is_news: bool = True) -> None:

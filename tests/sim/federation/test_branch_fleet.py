@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.federation.unrelated_branches import known_datacenters
+from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS
 from proconsul.enrolment.agent_ca.rotation import GRACE_S
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET
 from proconsul.mesh.xds.retirement import next_listener
@@ -24,6 +26,14 @@ def two_branches(federation: Federation) -> None:
     hub_and_branch(federation)
     federation.add_outbound_only("dc3", "-branch", u1="server,gateway")
     federation.sleep(15)
+
+
+def _known(server: Machine) -> set[str]:
+    """Returns the datacenters of which a branch has rows, gateways or roots."""
+    context = server.agent.core.server.context
+    states = (row.datacenter for row in context.store.federation.all().value)
+    anchors = context.store.metadata.get(FEDERATION_ANCHORS).value
+    return {*known_datacenters(context.membership.current), *states, *anchors.branches}
 
 
 def _configuration(machine: Machine, *units: str) -> dict[tuple[str, ...], bytes]:
@@ -76,17 +86,18 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
 
 
 @starts_from(two_branches)
-def test_a_join_reaches_another_branch_as_one_change_and_a_removal_without_delay(
+def test_a_join_does_not_reach_an_unrelated_branch_but_a_removal_does(
     calls: Counter[tuple[str, str]], federation: Federation
 ) -> None:
     membership = federation["u1"].agent.core.server.context.membership
     received = membership.received_changes
     calls.clear()
     federation.add_outbound_only("dc4", "-branch -service till", v1="server,gateway")
-    federation.sleep(12)
-    assert membership.current.members("dc4", "v1")
-    assert membership.received_changes - received <= 2  # the roles, and the other rows
-    assert calls["u1", "ConnectCA.Anchors"] == 1
+    federation.sleep(35)
+    assert _known(federation["u1"]) == {"dc1", "dc3"}
+    assert _known(federation["v1"]) == {"dc1", "dc4"}
+    assert membership.received_changes == received
+    assert calls["u1", "ConnectCA.Anchors"] == 0
     assert calls["u1", "FederationState.List"] == calls["u1", "Federation.Roles"] == 0
 
     federation.invite("dc5", "-branch")

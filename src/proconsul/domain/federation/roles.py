@@ -241,8 +241,15 @@ class Roles(Struct, frozen=True, dict=True):
         return changed.with_topology(self.topology.without([datacenter]))
 
     def with_topology(self, topology: Topology) -> Roles:
-        """Returns the roles with the result of `topology.changed`."""
-        return replace(self, relaying=topology) if topology.version else self
+        """Returns the roles with the result of `topology.changed`.
+
+        Branches are spokes anyway. They are not stored, so that a new one changes no other's view (ADR 80).
+        """
+        stored = self.relaying or Topology()
+        spokes = tuple(name for name in topology.spokes if name not in self.branches)
+        if (topology.relays, spokes) == (stored.relays, stored.spokes):
+            return self
+        return replace(self, relaying=replace(topology, spokes=spokes))
 
     def merged(self, other: Roles) -> Roles:
         """Returns what follows from both copies.

@@ -17,6 +17,7 @@ from proconsul.domain.federation.membership import MACHINES, Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.federation.unrelated_branches import omissible, without_branches
 from proconsul.enrolment.agent_ca.signing import NoSignerError, ca_state, valid_signer
 from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
@@ -63,7 +64,8 @@ def new_listing(
 def first_copy(record: Membership, machine: ListedMachine) -> dict[str, str]:
     """Returns the encoded rows that a new machine starts with. A full member's server gets all."""
     if record.roles.is_branch(machine.datacenter):
-        record = view_for(record, machine.datacenter)
+        others = omissible(record.roles) - {machine.datacenter}
+        record = view_for(without_branches(record, others), machine.datacenter)
     view = record if machine.is_server else client_view(record, machine.datacenter)
     return view.merged(Membership.of(machine)).encode()
 

@@ -21,6 +21,7 @@ from proconsul.domain.enrolment.agent_ca import (
     Trust,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.unrelated_branches import trust_without
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca.following import TrustFollower
 from proconsul.enrolment.agent_ca.signing import ca_state, commit_trust, update_state
@@ -142,7 +143,7 @@ class Rotation:
             return
         async with self._follower.lock:
             # A branch could announce one signer after another.
-            if _without_signers(self._trust(), branches) == _without_signers(trust, branches):
+            if trust_without(self._trust(), branches) == trust_without(trust, branches):
                 if awaited:
                     log.warning("the rotation goes on without these sites: %s", sorted(awaited))
                     trust = replace(trust, skipped=(*trust.skipped, *awaited))
@@ -196,11 +197,6 @@ class Rotation:
             return None
         is_recent = asyncio.get_running_loop().time() < received_at + POLL_S
         return report if is_recent or not report.waiting else None
-
-
-def _without_signers(trust: Trust, datacenters: frozenset[str]) -> Trust:
-    kept = (signer for signer in trust.signers if signer.datacenter not in datacenters)
-    return replace(trust, signers=tuple(kept))
 
 
 def _can_sign(trust: Trust, report: Progress | Refusal) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.unrelated_branches import with_signatures
 from proconsul.federation.membership.branch_border import EXCHANGE_BYTES, TRANSFER_BYTES
 from proconsul.federation.membership.gate import ExchangeGate
 from proconsul.federation.membership.protocol import (
@@ -56,9 +57,14 @@ class ExchangeConnection:
             self.theirs = await gate.greet(self._session, self._own, peer)
         self._viewer = gate.viewer(peer)  # The greeting may have brought the mark of a branch.
         self._session.admit = partial(gate.count_bytes, peer)
+        gate.note_interest(peer, self.theirs)
+        shown = self._own.federation.roles, self.theirs.federation.roles
         if self.theirs.digest != self._own.digest:
-            self.synced = self.summary()
+            self.synced = self.summary({name for roles in shown for name in roles.branches})
             await self._reconcile()
+        # The full member has chosen the roles of its hello before it knew the branch's interest.
+        if self._viewer and self._is_caller and self.stays and shown[0] != shown[1]:
+            await self.call(with_changes=False)
 
     @property
     def stays(self) -> bool:
@@ -72,22 +78,30 @@ class ExchangeConnection:
         theirs = self.theirs.gossip_keys
         return bool(ours and theirs) and not (ours[0] in theirs and theirs[0] in ours)
 
+    @property
+    def has_new_interest(self) -> bool:
+        """True if we are a branch whose interest has changed since the last exchange."""
+        return self._gate.interests.own() != self._own.interest
+
     def check(self) -> None:
         """Raises `DomainError` if the peer was revoked or removed, or either side confined, since `greet`."""
         self._gate.authenticate(self.stream.peer, self.theirs)
         if self._gate.viewer(self.stream.peer) != self._viewer:
             raise DomainError("a datacenter was confined since the connection was opened")
 
-    def summary(self) -> Summary:
-        """Returns the rows that the peer may have now. All rows that are sent come from here."""
+    def summary(self, marked: set[str] | None = None) -> Summary:
+        """Returns the rows that the peer may have now. All rows that are sent come from here.
+
+        With `marked`, a branch gets the rows of only these other branches.
+        """
         self.check()
-        return self._gate.summary(self._viewer)
+        return self._gate.summary(self._viewer, marked)
 
     async def call(self, *, with_changes: bool) -> None:
         """Makes a further exchange as the caller. Without `with_changes`, it first compares the roots."""
         summary = self.summary()
         changes = summary.record.since(self.synced.record) if with_changes else Membership()
-        rows = replace(changes, roles=Roles()).encode()
+        rows = with_signatures(replace(changes, roles=Roles()).encode(), self._gate.record)
         is_small = sum(len(key) + len(value) for key, value in rows.items()) <= DELTA_CHARS_MAX
         async with asyncio.timeout(GREETING_S):
             await self._send_update(summary, rows if is_small else {})
@@ -105,13 +119,14 @@ class ExchangeConnection:
 
     async def _send_update(self, summary: Summary, rows: dict[str, str]) -> None:
         before = self._own
-        own = self._own = self._gate.refreshed(before, self._viewer)
+        own = self._own = self._gate.refreshed(before, self._viewer, summary)
         self.synced = summary
         update = Update(
             root=summary.root,
             rows=rows,
             federation=own.federation if own.federation != before.federation else None,
             gossip_keys=own.gossip_keys if own.gossip_keys != before.gossip_keys else None,
+            interest=own.interest if own.interest != before.interest else None,
         )
         await self._session.send(update)
 
@@ -121,6 +136,7 @@ class ExchangeConnection:
         self._session.admit(TRANSFER_BYTES if update.rows else EXCHANGE_BYTES)
         self.theirs = update.applied_to(self.theirs)
         self.check()
+        self._gate.note_interest(self.stream.peer, self.theirs)
         if update.rows:
             self._learn(Membership.decode(update.rows))
         return update.root
@@ -128,7 +144,7 @@ class ExchangeConnection:
     async def _reconcile(self) -> None:
         self._session.admit(0 if self._is_caller else TRANSFER_BYTES)
         async with asyncio.timeout(TRANSFER_S):
-            await self._session.reconcile(self.synced, self._learn)
+            await self._session.reconcile(self.synced, self._learn, self._gate.record)
 
     def _learn(self, rows: Membership) -> None:
         self._gate.learn(self.stream.peer, self.theirs, rows)

@@ -18,6 +18,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.federation.membership.branch_news import introduced_branches
 from proconsul.federation.membership.connection import GREETING_S, ExchangeConnection
 from proconsul.federation.membership.gate import ExchangeGate
+from proconsul.federation.membership.interests import Interests
 from proconsul.federation.membership.link import RETRY_S_MAX, PartnerLink
 from proconsul.federation.membership.partners import PartnerSelection, is_urgent
 from proconsul.federation.primary.exchange import RoleExchange
@@ -72,7 +73,7 @@ class MembershipExchange:
         self._is_managed = context.config.agent_ca.enabled
         self._is_enabled = self._is_managed or context.config.federates_through_gateways
         self._interval_s = INTERVAL_S if self._is_managed else UNMANAGED_INTERVAL_S
-        self._gate = ExchangeGate(context, roles, keyring)
+        self._gate = ExchangeGate(context, roles, keyring, Interests(context, self._introduce))
         self._selection = PartnerSelection(context, router, routes)
         self._links: dict[Destination, PartnerLink] = {}
         self._remote_links: dict[str, PartnerLink] = {}
@@ -96,6 +97,8 @@ class MembershipExchange:
         tasks: dict[Destination, asyncio.Task[None]] = {}
         self._links = {}
         async with TaskScope("membership") as scope:
+            if self._is_managed:
+                _ = scope.supervise("interests", self._gate.interests.follow)
             while self._is_enabled:
                 record = membership.current
                 logged = membership.logged_changes
@@ -230,6 +233,12 @@ class MembershipExchange:
                 link.push(0 if is_flooded else BATCH_S)
             if has_new_routes or record.datacenters.get(name) != before.datacenters.get(name):
                 link.retry()
+
+    def _introduce(self, datacenters: set[str] | None) -> None:
+        """Calls these datacenters, or all, because two branches may have become related."""
+        for name, link in self._remote_links.items():
+            if datacenters is None or name in datacenters:
+                link.push(BATCH_S)
 
     def _close_refused(self) -> None:
         """Closes idle connections too. Each message is checked anyway."""

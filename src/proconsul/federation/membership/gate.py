@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Set
 from functools import partial
 
 from msgspec.structs import replace
@@ -16,8 +17,10 @@ from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of, node
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.unrelated_branches import omissible
 from proconsul.federation.membership import authority
 from proconsul.federation.membership.branch_border import BranchBorder
+from proconsul.federation.membership.interests import Interests
 from proconsul.federation.membership.protocol import (
     ExchangeSession,
     Hello,
@@ -37,20 +40,44 @@ class ExchangeGate:
     """Applies `authority` and `branch_border` to one server's copy. Refusals raise `DomainError`."""
 
     def __init__(
-        self, context: ServerContext, roles: RoleExchange, keyring: Keyring | None
+        self,
+        context: ServerContext,
+        roles: RoleExchange,
+        keyring: Keyring | None,
+        interests: Interests,
     ) -> None:
         self._context = context
         self._membership = context.membership
         self._roles = roles
         self._keyring = keyring
+        self.interests = interests
         self._is_managed = context.config.agent_ca.enabled
         self._summaries = Summaries()
         self._border = BranchBorder(self._membership)
         self._refusals = LogDeduplicator()
 
-    def summary(self, viewer: str) -> Summary:
-        """Returns the hash tree of the view of the branch `viewer`, or of the whole record for ""."""
-        return self._summaries.of(self._membership.current, viewer)
+    @property
+    def record(self) -> Membership:
+        return self._membership.current
+
+    def summary(self, viewer: str, marked: Set[str] | None = None) -> Summary:
+        """Returns the hash tree of the view of the branch `viewer`, or of the whole record for "".
+
+        If the roles will not precede the rows, `marked` are the branches that the viewer knows as such.
+        It would take any other for a full member.
+        """
+        record = self.record
+        if not viewer:
+            return self._summaries.of(record)
+        omitted = self.interests.unrelated_to(record, viewer)
+        if marked is not None:
+            omitted |= omissible(record.roles).difference(marked, [viewer])
+        return self._summaries.of(record, viewer, omitted)
+
+    def note_interest(self, peer: PeerInfo, hello: Hello) -> None:
+        """Keeps the interest of an authenticated peer, if that is a branch."""
+        if branch := self._membership.branch_of(peer):
+            self.interests.note(branch, hello.interest)
 
     def hello(self, peer: PeerInfo, summary: Summary, *, stays: bool) -> Hello:
         """Returns our hello for a peer."""
@@ -60,18 +87,22 @@ class ExchangeGate:
         return Hello(
             datacenter=identity.datacenter,
             node=node,
-            federation=self._roles.describe(),
+            federation=replace(self._roles.describe(), roles=summary.record.roles),
             machines=tuple(record.members(identity.datacenter, node)),
             digest=summary.digest,
             endorsements=record.latest_endorsements(),
             gossip_keys=self._gossip_keys(self.viewer(peer)),
             stays=stays,
+            interest=self.interests.own(),
         )
 
-    def refreshed(self, own: Hello, viewer: str) -> Hello:
+    def refreshed(self, own: Hello, viewer: str, summary: Summary) -> Hello:
         """Returns our hello with the present values of the fields that an `Update` carries."""
         return replace(
-            own, federation=self._roles.describe(), gossip_keys=self._gossip_keys(viewer)
+            own,
+            federation=replace(self._roles.describe(), roles=summary.record.roles),
+            gossip_keys=self._gossip_keys(viewer),
+            interest=self.interests.own(),
         )
 
     def _gossip_keys(self, viewer: str) -> tuple[str, ...]:

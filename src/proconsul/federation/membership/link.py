@@ -104,7 +104,7 @@ class PartnerLink:
             self._schedule(self._interval_s)
 
     def _has_all_rows(self) -> bool:
-        if (connection := self.connection) is None:
+        if (connection := self.connection) is None or connection.has_new_interest:
             return False
         try:
             summary = connection.summary()

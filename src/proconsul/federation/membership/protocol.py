@@ -17,6 +17,7 @@ from proconsul.domain.base import prepared
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
+from proconsul.domain.federation.unrelated_branches import with_signatures
 from proconsul.federation.membership.summary import BUCKETS, Summary
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
@@ -29,6 +30,15 @@ UPDATE_BYTES_MAX = 512 << 10
 PROOFS_MAX = 8
 MESSAGE_BYTES_MAX = 64 << 20
 """Enough for 80,000 machines."""
+
+
+class Interest(msgspec.Struct, frozen=True):
+    """The datacenters whose rows a branch needs (ADR 80). Both lists are sorted."""
+
+    related: tuple[str, ...] = ()
+    """Those that it calls, or that may call it. `ALL_BRANCHES` stands for every branch."""
+    known: tuple[str, ...] = ()
+    """Those of which it has any row. It needs their revocations, even if they are no longer related."""
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -50,6 +60,8 @@ class Hello(msgspec.Struct, frozen=True):
     """Tells 0.2.0 to compare buckets before rows."""
     stays: bool = False
     """True if the sender offers further exchanges on this stream."""
+    interest: Interest | None = None
+    """Only a branch sends one, unless it runs 0.2.0."""
 
     @property
     def proofs(self) -> Membership:
@@ -67,6 +79,7 @@ class Update(msgspec.Struct, frozen=True, omit_defaults=True):
     """The encoded rows that have changed since the last exchange."""
     federation: RolesResponse | None = None
     gossip_keys: tuple[str, ...] | None = None
+    interest: Interest | None = None
 
     def applied_to(self, hello: Hello) -> Hello:
         """Returns the sender's hello with the fields that have changed."""
@@ -74,6 +87,7 @@ class Update(msgspec.Struct, frozen=True, omit_defaults=True):
             hello,
             federation=self.federation or hello.federation,
             gossip_keys=hello.gossip_keys if self.gossip_keys is None else self.gossip_keys,
+            interest=self.interest or hello.interest,
         )
 
 
@@ -94,14 +108,20 @@ class ExchangeSession:
                 own = msgspec.structs.replace(own, **{optional: ()})
         return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
 
-    async def reconcile(self, own: Summary, learn: Callable[[Membership], None]) -> None:
-        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them."""
+    async def reconcile(
+        self, own: Summary, learn: Callable[[Membership], None], record: Membership | None = None
+    ) -> None:
+        """Passes the missing rows to `learn`. When the caller's side returns, both sides have them.
+
+        If `own` is a view, `record` has the endorsements of which that has only excerpts.
+        """
         buckets = await self._swap(own.bucket_digests, list[str], lambda _: None, UPDATE_BYTES_MAX)
         if len(buckets) != BUCKETS:
             raise WireError(f"a tree in the membership exchange has {len(buckets)} buckets")
         offered = own.differing_rows(buckets)
         theirs = await self._swap(frozenset(offered), frozenset[str], lambda _: None)
         missing = dict(row for digest, row in offered.items() if digest not in theirs)
+        missing = with_signatures(missing, record or own.record)
         await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
 
     async def _swap(

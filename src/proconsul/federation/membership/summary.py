@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from proconsul.domain.federation.branch_views import common_view, sources_of_own_rows, with_own_rows
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.unrelated_branches import with_excerpts, without_branches
 
 BUCKETS = 64
 """It is a part of the protocol."""
@@ -69,10 +70,12 @@ class Summaries:
         self._common = self._whole
         """The `common_view` of `_viewed`. The views share its encoded rows."""
         self._views: dict[str, tuple[tuple[object, ...], Summary]] = {}
-        """By branch: its `sources_of_own_rows`, and the view that they give with `_common`."""
+        """By branch: all that its view depends on, and the view."""
 
-    def of(self, record: Membership, branch: str = "") -> Summary:
-        """Returns the tree of a branch's view, or that of the whole record."""
+    def of(
+        self, record: Membership, branch: str = "", omitted: frozenset[str] = frozenset()
+    ) -> Summary:
+        """Returns the tree of a branch's view without the `omitted` branches, or that of the whole record."""
         if not branch:
             if self._whole.record is not record:
                 self._whole = Summary(record, self._whole)
@@ -80,12 +83,18 @@ class Summaries:
         if self._viewed is not record:
             if (common := common_view(record)) != self._common.record:
                 self._common = Summary(common, self._common)
-                self._views = {}
+                self._views = {
+                    name: row for name, row in self._views.items() if name in record.roles.branches
+                }
             self._viewed = record
-        sources = sources_of_own_rows(record, branch)
+        sources = self._common, omitted, sources_of_own_rows(record, branch)
         known_sources, view = self._views.get(branch, ((), self._common))
         if sources != known_sources:
-            view = Summary(with_own_rows(self._common.record, record, branch), view)
+            common = self._common.record
+            if omitted:
+                common = common_view(without_branches(common, omitted))
+            base = view if omitted or self._common in known_sources else self._common
+            view = Summary(with_excerpts(with_own_rows(common, record, branch)), base)
             self._views[branch] = sources, view
         return view
 

@@ -11,6 +11,8 @@ import hashlib
 import logging
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from proconsul.cluster.client_view import SERVERS_TAG, client_view, digest_of
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints
 from proconsul.compat.capabilities import Capability
@@ -19,6 +21,7 @@ from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RECONCILED, RolesRequest, RolesResponse
 from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.federation.unrelated_branches import omissible, roles_without
 from proconsul.federation.primary.authority import authorized_roles
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
@@ -64,7 +67,12 @@ class RoleExchange:
         for server in self._routes.servers(request.source_datacenter):
             if server.node == request.source_node and not call.branch:
                 await self.fetch(server)
-        return self.describe()
+        response = self.describe()
+        if not call.branch:
+            return response
+        # The membership exchange brings it the other branches that it needs.
+        others = omissible(response.roles) - {call.branch}
+        return replace(response, roles=roles_without(response.roles, others))
 
     def describe(self) -> RolesResponse:
         """Returns this server's roles, and what identifies its federation."""

@@ -182,12 +182,16 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     return _with_copy(found, sources.copied) if sources.copied else found
 
 
-def without_invited(anchors: MeshAnchors) -> MeshAnchors:
-    """Returns the copy for a branch, which an invitation does not change. Absent entries count as empty."""
-    counts = {name: count for name, count in anchors.cutoffs.branches.items() if count}
+def copy_for_branch(known: Collection[str], anchors: MeshAnchors) -> MeshAnchors:
+    """Returns the anchors with only the `known` branches, or with all if that is empty.
+
+    An invitation does not change the result, because absent entries count as empty.
+    """
+    branches = {name: own for name, own in anchors.branches.items() if name in known or not known}
+    counts = {name: count for name in branches if (count := anchors.cutoffs.branches.get(name))}
     return replace(
         anchors,
-        branches={name: own for name, own in anchors.branches.items() if own.anchors},
+        branches={name: own for name, own in branches.items() if own.anchors},
         cutoffs=replace(anchors.cutoffs, branches=counts, tunnels=UNSET),
     )
 

@@ -6,6 +6,7 @@ primary's anchors, with which its proxies verify all other datacenters.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterator
 from functools import lru_cache, partial
@@ -75,17 +76,44 @@ class BranchCa:
         self._authority = authority
         self._context = authority.context
         self._renewal = RootRenewal(authority)
+        self._requested: frozenset[str] = frozenset()
+        """The branches whose anchors the last request has asked for."""
 
     async def fetch(self, min_index: int, _token: str) -> tuple[int, MeshAnchors]:
         """Returns the primary's index and anchors."""
         primary = self._context.primary
-        request = DCSpecificRequest(min_query_index=min_index)
-        response = await primary.read(methods.CONNECT_CA_ANCHORS, request)
+        while (response := await self._read(min_index)) is None:
+            min_index = 0
         if not (response.trust_domain and response.federation.anchors):
             raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
         # Only relays need these counts, and a branch may have older servers, which cannot store them.
         cutoffs = replace(response.cutoffs, tunnels=UNSET)
         return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
+
+    async def _read(self, min_index: int) -> MeshAnchors | None:
+        """Returns the primary's response, or None as soon as we know other branches than it would have."""
+        membership = self._context.membership
+        known = membership.roles.branches
+        request = DCSpecificRequest(
+            min_query_index=min_index if known == self._requested else 0,
+            known_branches=tuple(sorted(known)),
+        )
+        self._requested = known
+        limit = asyncio.timeout(None)
+
+        async def interrupt() -> None:
+            while membership.roles.branches == known:
+                await membership.next_change(membership.current)
+            limit.reschedule(0)
+
+        try:
+            async with limit, TaskScope("anchors") as scope:
+                _ = scope.spawn("known-branches", interrupt())
+                return await self._context.primary.read(methods.CONNECT_CA_ANCHORS, request)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        return None
 
     async def commit(self, rows: MeshAnchors, _last_index: int, _progress: RoundProgress) -> None:
         """Stores anchors that come from the known primary."""

@@ -20,7 +20,7 @@ from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, MeshAnchors
 from proconsul.domain.mesh.ca.spiffe import AgentId, GatewayId, SpiffeServiceId
 from proconsul.domain.system_metadata import SERVER_TOKEN
-from proconsul.mesh.ca.anchors import AnchorView, without_invited
+from proconsul.mesh.ca.anchors import AnchorView, copy_for_branch
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.branch import run_outside_primary
 from proconsul.mesh.ca.early_pruning import prune_early_forever
@@ -87,7 +87,8 @@ class ConnectCa:
         view = self._anchors
         query = view.blocking_query if request.min_query_index else view.query
         if call.branch:
-            return await read(self._context, request, query, without_invited, until_changed=True)
+            build = partial(copy_for_branch, frozenset(request.known_branches or ()))
+            return await read(self._context, request, query, build, until_changed=True)
         return await read(self._context, request, query, lambda found: found)
 
     async def get_configuration(

@@ -54,7 +54,7 @@ STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Rout
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True, is_protected=False)
 FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, Routing.HERE,
-    branch=BranchAccess("Learns the primary, the relays, the branches and the removed datacenters."))
+    branch=BranchAccess("Learns the primary, the relays, and the confined and removed datacenters."))
 FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, Routing.HERE)
 FEDERATION_PROMOTE = write("Federation.Promote", p.PromoteRequest, p.PromotionPlan, owner=Owner.DATACENTER)
 # The handler enters the fence itself, after it has asked the other servers.

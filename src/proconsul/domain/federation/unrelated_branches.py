@@ -1,0 +1,107 @@
+"""Leaves the branches with which a branch has no calls out of its view of the record (ADR 80).
+
+This saves work, and keeps no secret. An omitted branch has no key or root there, so it is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Set
+from functools import lru_cache
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.domain.enrolment.agent_ca import Trust
+from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership import ENDORSEMENTS, Membership
+from proconsul.domain.federation.membership_rows import Endorsement
+from proconsul.domain.federation.roles import ROLES, Roles, holder_name
+
+
+def omissible(roles: Roles) -> frozenset[str]:
+    """Returns the branches that others need not know. Everybody learns of a removal or a confinement."""
+    names = roles.branches.difference(roles.removals, roles.primaries)
+    if not roles.cutoffs:
+        return names
+    return frozenset(name for name in names if holder_name(name, 0) not in roles.cutoffs)
+
+
+def known_datacenters(record: Membership) -> frozenset[str]:
+    """Returns the datacenters of which a copy has a mark, a gateway, a server or a signer."""
+    owners = (row.datacenter for rows in (record.servers(), record.trust.signers) for row in rows)
+    return frozenset((*(record.roles.confined or ()), *record.datacenters, *owners))
+
+
+def without_branches(record: Membership, names: Set[str]) -> Membership:
+    """Returns the record without the marks of these branches, and without the rows that need the marks."""
+    if not names:
+        return record
+    return replace(
+        record,
+        roles=roles_without(record.roles, names),
+        trust=trust_without(record.trust, names),
+        datacenters={key: row for key, row in record.datacenters.items() if key not in names},
+        machines={key: row for key, row in record.machines.items() if row.datacenter not in names},
+    )
+
+
+def without_unknown_branches(record: Membership, updates: Membership, here: str) -> Membership:
+    """Returns what the branch `here` keeps of verified endorsements, which name all branches."""
+    needed = {here, *updates.datacenters, *(row.datacenter for row in updates.machines.values())}
+    return without_branches(updates, omissible(updates.roles) - known_datacenters(record) - needed)
+
+
+def roles_without(roles: Roles, names: Set[str]) -> Roles:
+    """Returns the roles without the marks, service names and reachability of these branches."""
+    confined = (roles.confined or {}).items()
+    declared = (roles.reachabilities or {}).items()
+    services = roles.branch_names or ()
+    return replace(
+        roles,
+        confined={name: row for name, row in confined if name not in names} or UNSET,
+        reachabilities={name: row for name, row in declared if name not in names} or UNSET,
+        branch_names=tuple(row for row in services if row.datacenter not in names) or UNSET,
+    )
+
+
+def with_excerpts(view: Membership) -> Membership:
+    """Returns a view in which unsigned excerpts replace the endorsements that name unknown branches.
+
+    Servers compare the excerpts, so a branch gets a new endorsement only if its part has changed.
+    """
+    excerpts = {key: _excerpt(row, view.roles) for key, row in view.endorsements.items()}
+    return view if excerpts == view.endorsements else replace(view, endorsements=excerpts)
+
+
+def with_signatures(rows: Mapping[str, str], record: Membership) -> dict[str, str]:
+    """Returns encoded rows for sending, with the endorsements of `record` in place of their excerpts."""
+    wanted = (row for key, row in record.endorsements.items() if ENDORSEMENTS.key(key) in rows)
+    return {**rows, **Membership.of(*wanted).encode()}
+
+
+def _excerpt(row: Endorsement, known: Roles) -> Endorsement:
+    rows = row.rows or {}
+    roles = _decode_roles(rows.get(ROLES.key(), "{}"))
+    if not (unknown := omissible(roles).difference(known.confined or ())):
+        return row
+    # After the loss of the primary, a hostile branch would not report that it has lost a name.
+    withdrawn = tuple(name for name in roles.branch_names or () if name.changes > 1)
+    kept = roles_without(roles, unknown)
+    if withdrawn:
+        kept = kept.merged(Roles(branch_names=withdrawn))
+    trust = trust_without(row.trust, unknown)
+    return Endorsement(trust, row.signer, rows={**rows, ROLES.key(): ROLES.encode(kept)})
+
+
+@lru_cache(maxsize=32)  # Each branch's view needs those of each endorsement.
+def _decode_roles(encoded: str) -> Roles:
+    try:
+        return ROLES.decode(encoded)
+    except DomainError:
+        return Roles()
+
+
+def trust_without(trust: Trust, names: Set[str]) -> Trust:
+    """Returns the trust without the signers of these datacenters."""
+    kept = (signer for signer in trust.signers if signer.datacenter not in names)
+    return replace(trust, signers=tuple(kept))

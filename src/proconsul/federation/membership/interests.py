@@ -1,0 +1,112 @@
+"""Finds out which branches have to know each other (ADR 80).
+
+An intention does not name the datacenter of its destination, so only a branch knows who may call it. It
+reports that in each membership exchange. Nothing is stored, and a report grants no permission.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+
+from proconsul.domain.catalog import types as c
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.unrelated_branches import known_datacenters, omissible
+from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.federation.membership.protocol import Interest
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.util.gocase import go_lower
+
+SCAN_INTERVAL_S = 0.5
+RELATED_CHARS_MAX = 16 << 10
+"""A branch with a longer list asks for all others, so that its hello stays small."""
+_EVERYBODY = Interest(related=(ALL_BRANCHES,))
+
+
+class Interests:
+    """A branch's own interest, or in a full member the latest report of each branch."""
+
+    def __init__(
+        self, context: ServerContext, on_change: Callable[[set[str] | None], None]
+    ) -> None:
+        """`on_change` gets the datacenters that need an exchange, or None for all."""
+        self._context = context
+        self._on_change = on_change
+        self._related: tuple[str, ...] = ()
+        self._wanted: dict[str, frozenset[str]] = {}
+        self._known: dict[str, frozenset[str]] = {}
+
+    def own(self) -> Interest | None:
+        """Returns our report, or None in a full member."""
+        if not self._context.is_branch:
+            return None
+        known = known_datacenters(self._context.membership.current)
+        return Interest(self._related, tuple(sorted(known)))
+
+    def note(self, branch: str, interest: Interest | None) -> None:
+        """Keeps the report of an authenticated branch. 0.2.0 makes none, and is related to all others."""
+        interest = interest or _EVERYBODY
+        branches = self._context.membership.roles.branches
+        wanted = frozenset(_bounded(interest.related))
+        added = wanted.difference(self._wanted.get(branch, ()))
+        self._wanted[branch] = wanted
+        self._known[branch] = branches.intersection(interest.known)
+        if others := branches if ALL_BRANCHES in added else branches & added:
+            unaware = (name for name in others if branch not in self._known.get(name, ()))
+            self._on_change({branch, *unaware})
+
+    def unrelated_to(self, record: Membership, branch: str) -> frozenset[str]:
+        """Returns the branches that we leave out of a branch's view. A branch leaves out none."""
+        wanted = self._wanted.get(branch, frozenset())
+        if self._context.is_branch or ALL_BRANCHES in wanted:
+            return frozenset()
+        wanting = (
+            name
+            for name, theirs in self._wanted.items()
+            if branch in theirs or ALL_BRANCHES in theirs
+        )
+        known = self._known.get(branch, ())
+        return omissible(record.roles).difference([branch], known, wanted, wanting)
+
+    async def follow(self) -> None:
+        """Follows a branch's services and intentions until it is cancelled."""
+        context = self._context
+        store = context.store
+        while not context.is_branch:
+            await context.membership.next_change(context.membership.current)
+        while True:
+            watch = store.catalog.version().watch
+            intentions = await run_steps(store.intentions.all())
+            instances = await run_steps(store.catalog.service_dump())
+            services = [row.service for row in instances.value]
+            names = related_datacenters(services, intentions.value.all) - {context.datacenter}
+            if (related := _bounded(tuple(sorted(names)))) != self._related:
+                self._related = related
+                self._on_change(None)
+            await asyncio.sleep(SCAN_INTERVAL_S * (1 + len(services) / 1000))
+            await next_change([watch, intentions.watch])
+
+
+def related_datacenters(services: list[c.NodeService], intentions: Iterable[Intention]) -> set[str]:
+    """Returns the datacenters that the upstreams of these services name, and those that may call one.
+
+    The result may include `ALL_BRANCHES`. A terminating gateway counts as an instance of every service.
+    """
+    names = {go_lower(name) for row in services for name in (row.service, c.mesh_name(row))}
+    names.add(WILDCARD)
+    has_all = any(row.kind == c.TERMINATING_GATEWAY for row in services)
+    callers = (
+        row.source_datacenter
+        for row in intentions
+        if row.source_datacenter and not row.denies_everything
+        if has_all or go_lower(row.destination_name) in names
+    )
+    called = (upstream.datacenter for row in services for upstream in row.proxy.upstreams or ())
+    return {*callers, *filter(None, called)}
+
+
+def _bounded(names: tuple[str, ...]) -> tuple[str, ...]:
+    return names if sum(map(len, names)) <= RELATED_CHARS_MAX else _EVERYBODY.related
