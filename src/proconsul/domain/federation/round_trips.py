@@ -22,6 +22,9 @@ HOLD_S = 1800.0
 FAR_MS = 500
 FAR_HOLD_S = 90.0
 """The same for a rise above `FAR_MS`, where the timeouts of the step 0 leave little margin."""
+TOO_FAR_MS = 800
+FIRST_HOLD_S = 10.0
+"""The same for a rise above `TOO_FAR_MS`, where calls may fail, in a datacenter's first `FAR_HOLD_S`."""
 
 
 class RoundTrips(GoStruct, frozen=True):
@@ -44,6 +47,7 @@ class StepFilter:
 
     def __init__(self) -> None:
         self._steps: dict[str, int] = {}
+        self._first_at: dict[str, float] = {}
         self._crossed_at: dict[tuple[str, int, bool], float] = {}
         """By datacenter, step and whether that is reached: since when all measurements have disagreed."""
 
@@ -51,15 +55,18 @@ class StepFilter:
         """Returns the step of each measured datacenter, unless it is 0. `now` is in monotonic seconds."""
         earlier = self._crossed_at
         self._crossed_at = {}
+        self._first_at = {name: self._first_at.get(name, now) for name in measured_ms}
         steps = {}
         for name, time_ms in sorted(measured_ms.items()):
             present = self._steps.get(name, 0)
             wanted = max(step_ms(time_ms), min(present, step_ms(time_ms * HYSTERESIS)))
+            is_new = now < self._first_at[name] + FAR_HOLD_S
+            far_hold_s = FIRST_HOLD_S if is_new and time_ms > TOO_FAR_MS else FAR_HOLD_S
             for step in STEPS_MS:
                 is_reached = step <= present
                 if is_reached != (step <= wanted):
                     since = earlier.get((name, step, is_reached), now)
-                    if now - since >= (HOLD_S if is_reached or step <= FAR_MS else FAR_HOLD_S):
+                    if now - since >= (HOLD_S if is_reached or step <= FAR_MS else far_hold_s):
                         is_reached = not is_reached
                     else:
                         self._crossed_at[name, step, is_reached] = since

@@ -44,7 +44,7 @@ def _step_changes(*phases: tuple[int, float]) -> dict[int, int]:
 
 
 def test_neither_starved_minutes_nor_a_full_link_change_a_step() -> None:
-    assert not _step_changes(*[(80, 6000), (10, 20)] * 30)
+    assert not _step_changes((120, 20), *[(80, 6000), (10, 20)] * 30)
     assert not _step_changes(*[(1700, 280), (10, 80)] * 3)
 
 
@@ -54,8 +54,13 @@ def test_a_step_follows_a_lasting_change_and_falls_with_hysteresis() -> None:
     assert _step_changes((1500, 300), (100, 600), (2000, 20)) == {1590: 1000, 3400: 0}
 
 
+def test_a_link_that_is_too_slow_from_the_start_needs_only_a_second_measurement() -> None:
+    assert _step_changes((100, 1200)) == {10: 2000}
+    assert not _step_changes((10, 1200), (100, 300))
+
+
 def test_recurring_overload_changes_a_step_only_once() -> None:
-    assert _step_changes(*[(300, 1e9), (600, 20)] * 10) == {90: 2000}
+    assert _step_changes(*[(300, 1e9), (600, 20)] * 10) == {10: 2000}
 
 
 def test_ejection_leaves_a_healthy_endpoint_and_counts_5xx_only_as_consul_does() -> None:
