@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from proconsul.cluster import membership_file
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.federation.branch_rows import superseded_signers
+from proconsul.domain.federation.branch_rows import implied_cutoffs, superseded_signers
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes, may_revoke
 from proconsul.domain.federation.membership_rows import Revocation
@@ -120,6 +120,9 @@ class MembershipTracker:
             return
         if merged.roles.removals != before.roles.removals:
             merged = merged.merged(superseded_signers(before, merged.roles))
+        is_branch = merged.roles.is_branch(self._identity.datacenter)
+        if merged.roles.confined != before.roles.confined and not is_branch:
+            merged = merged.merged(implied_cutoffs(before, merged.roles))
         if len(merged.tombstones) > len(before.tombstones):
             merged = merged.merged(self._implied_by_pruning(before, merged, sender))
         self.current = merged

@@ -183,6 +183,20 @@ def superseded_signers(copy: Membership, later: Roles) -> Membership:
     return Membership(trust=Trust(signers=tuple(signers)))
 
 
+def implied_cutoffs(copy: Membership, later: Roles) -> Membership:
+    """Returns a cutoff for each full member in `copy` that is a branch in `later`.
+
+    `federation confine` records one, but an invitation on the other side of a split does not.
+    """
+    holders = {
+        later.holder(name): False
+        for name in sorted(later.branches - copy.roles.branches)
+        for row in lookup(copy.machines, by_datacenter, name)
+        if not row.branch and row.incarnation == later.incarnation(name)
+    }
+    return Membership(Roles(cutoffs=holders)) if holders else Membership()
+
+
 def _new_machines(record: Membership, branch: str, updates: Membership) -> Iterator[ListedMachine]:
     roles = record.roles
     place = branch, roles.incarnation(branch)
@@ -224,8 +238,12 @@ def _may_replace(record: Membership, known: ListedMachine, machine: ListedMachin
     """Returns True if a branch may replace the `known` row of a key with `machine`.
 
     The IDs must stay, since revocations refer to them. A server gives up its role only with a recorded change
-    of roles, because other branches would otherwise never get the new row.
+    of roles, because other branches would otherwise never get the new row. Without a cutoff, only an
+    unmarked row keeps a former full member's intermediate out of the anchors.
     """
+    has_cutoff = record.roles.holder(known.datacenter) in (record.roles.cutoffs or ())
+    if machine.branch and not (known.branch or has_cutoff):
+        return False
     if (known.enrolment_id, known.invitation) != (machine.enrolment_id, machine.invitation):
         return False
     return (

@@ -54,6 +54,7 @@ from proconsul.pki.certificates import facts_of, is_anchored, load_certificate, 
 from proconsul.server.membership_validation import well_formed
 from proconsul.telemetry.metrics import Metrics
 from tests.support.authority_support import Datacenter, accepted
+from tests.support.listed_machines import leader_with
 from tests.support.mesh_signers import Signer
 
 ROOT = Signer.root()
@@ -110,6 +111,22 @@ def test_only_a_branch_without_any_trace_of_a_full_member_leaves_the_roots_uncha
         TombstoneBatch("dc2", 0, ()),
     ):
         assert not passes(forged, anchors(*founded, trace))
+
+
+def test_a_branch_cannot_erase_the_trace_of_its_time_as_a_full_member() -> None:
+    marked = Membership.of(replace(MACHINE, branch=True, enrolled_s=9))
+    roles = Roles().with_branch("dc2")
+    for known, is_accepted in ((roles, False), (roles.with_cutoff("dc2"), True)):
+        rows = reported_by(Membership.of(known, MACHINE), "dc2", marked, is_primary=True)
+        assert any(rows) == is_accepted
+
+
+async def test_a_full_member_that_a_split_has_also_invited_as_a_branch_stays_excluded() -> None:
+    leader = await leader_with(MACHINE)
+    marked = replace(MACHINE, branch=True, enrolled_s=9)
+    leader.membership.learn(Membership.of(Roles().with_branch("dc2"), marked), "dc3")
+    forged = ROOT.intermediate("dc2.0").leaf("payments")
+    assert not passes(forged, anchors(leader.membership.roles, marked))
 
 
 def test_an_undone_removal_admits_the_intermediate_that_consul_would_keep() -> None:
