@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from proconsul.domain.federation.unrelated_branches import known_datacenters
 from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS
 from proconsul.enrolment.agent_ca.rotation import GRACE_S
+from proconsul.federation.membership.protocol import ExchangeSession
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET
 from proconsul.mesh.xds.retirement import next_listener
 from proconsul.rpc.client.connection import RpcClientStream
@@ -18,6 +20,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.record_costs import running_agent
 from tests.support.simulation.services import AddedService
+from tests.support.trust_values import revocation
 
 pytestmark = pytest.mark.slow
 
@@ -117,3 +120,59 @@ def test_a_rotation_that_waits_for_one_branch_stops_asking_the_others(
     seconds = federation.now - started
     assert seconds > GRACE_S
     assert GRACE_S / 2 < calls["s1", "AgentCA.Progress"] < 2 * seconds
+
+
+@starts_from(two_branches)
+def test_an_intention_introduces_two_branches_which_then_get_each_others_revocations(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    u1 = federation["u1"]
+    s1.run("intention create branches:till stock")
+    federation.sleep(5)
+    assert _known(u1) == {"dc1", "dc3"}
+    AddedService(t1, "stock")
+    federation.until(lambda: u1.dig("stock.service.dc2.consul") == [t1.address], 10)
+
+    s1.run("intention delete branches:till stock")
+    federation.sleep(5)
+    s1.restart()
+    federation.sleep(20)
+    hub = s1.agent.core.server.context.membership
+    (server,) = hub.current.members("dc2", "t1")
+    s1.wait(hub.commit(revocation(server), about="dc2"), unit="agent")
+    federation.sleep(0.5)
+    assert not u1.agent.core.server.context.membership.current.is_active(server)
+
+
+@starts_from(two_branches)
+def test_branches_stay_unrelated_and_in_sync_through_a_rotation_a_promotion_and_restarts(
+    federation: Federation,
+) -> None:
+    federation.add_site("dc4", "-full", v1="server,gateway")
+    federation.set_relays("dc1", "dc4")
+    federation["s1"].run("tls ca rotate")
+    federation.until(lambda: federation.promote("dc4"))
+    for name in ("s1", "v1", "u1"):
+        federation[name].restart()
+    federation.sleep(40)
+    with mock.patch.object(ExchangeSession, "reconcile") as reconcile:
+        federation.sleep(35)
+    assert not reconcile.called
+    assert _known(federation["u1"]) == {"dc1", "dc3", "dc4"}
+
+
+@starts_from(two_branches)
+def test_unrelated_branches_that_a_snapshot_lacks_return_after_the_loss_of_the_hub(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    snapshot = federation.snapshot("dc1")
+    for name, node in (("dc4", "v1"), ("dc5", "w1")):
+        federation.add_outbound_only(name, "-branch", **{node: "server,gateway"})
+    s1.lose_disk()
+    federation.recover("dc1", snapshot)
+    hub = s1.agent.core.server.context.membership
+    federation.until(lambda: hub.roles.branches & hub.roles.outbound_only == {"dc3", "dc4", "dc5"})
+    federation.until(s1.status)

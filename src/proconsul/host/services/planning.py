@@ -249,7 +249,7 @@ def _warn_of_unknown_place(client: Client, row: DeclaredUpstream, report: Progre
     """A machine's tokens may read the imported services, but not the peerings."""
     if row.datacenter and row.datacenter not in client.catalog.datacenters():
         report(
-            f"==> Warning: there is no datacenter {row.datacenter} yet."
+            f"==> Warning: the datacenter {row.datacenter} is not known here yet."
             f" For a peer, write {row.label}.peer"
         )
     with suppress(ApiError):  # older servers lack peering
