@@ -10,10 +10,12 @@ import pytest
 
 from proconsul.domain.federation.unrelated_branches import known_datacenters
 from proconsul.domain.mesh.ca.anchors import FEDERATION_ANCHORS
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.agent_ca.rotation import GRACE_S
 from proconsul.federation.membership.protocol import ExchangeSession
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET
 from proconsul.mesh.xds.retirement import next_listener
+from proconsul.rpc import methods
 from proconsul.rpc.client.connection import RpcClientStream
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
@@ -176,3 +178,24 @@ def test_unrelated_branches_that_a_snapshot_lacks_return_after_the_loss_of_the_h
     hub = s1.agent.core.server.context.membership
     federation.until(lambda: hub.roles.branches & hub.roles.outbound_only == {"dc3", "dc4", "dc5"})
     federation.until(s1.status)
+
+
+@starts_from(hub_and_branch)
+def test_a_hub_that_keeps_responding_late_gets_few_further_connections(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    context = t1.agent.core.server.context
+    request = DCSpecificRequest(datacenter="dc1")
+    federation.sleep(15)
+    pool = t1.agent.core.server.network.connections
+    with mock.patch.object(pool._dialer, "dial", wraps=pool._dialer.dial) as dial:
+        for _ in range(40):
+            s1.pause()
+            call = t1.running["agent"].create_task(context.call(methods.CONNECT_CA_ROOTS, request))
+            federation.sleep(2)
+            s1.resume()
+            federation.sleep(1)
+            assert call.result()
+    assert 0 < dial.call_count < 30

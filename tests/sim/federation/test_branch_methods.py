@@ -132,6 +132,7 @@ def hub_and_two_branches(federation: Federation) -> None:
     federation.set_relays("dc1")
     federation.add_branch("dc2", t1="server,gateway", c2="client")
     federation.add_branch("dc3", u1="server,gateway")
+    federation.relate_branches("dc3")
 
 
 @starts_from(hub_and_branch)

@@ -232,6 +232,13 @@ class Federation:
         self.until(lambda: self.server().put(f"/v1/kv/probe?dc={datacenter}"))
         return self.of(datacenter)
 
+    def relate_branches(self, branch: str) -> None:
+        """Lets all branches call a service in this one, which would otherwise refuse their servers."""
+        instance = {"Node": "kiosk", "Address": "10.9.9.8", "Service": {"Service": "kiosk"}}
+        self.server(branch).put("/v1/catalog/register", instance)
+        self.server().run("intention create branches:kiosk kiosk")
+        self.sleep(3)
+
     def secret_in(self, datacenter: str, secret: str) -> str:
         """Returns the secret by which a datacenter knows a global token."""
         if datacenter not in self.branches:

@@ -29,6 +29,7 @@ from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import TokenBucket
 
 log = logging.getLogger("proconsul.federation")
 
@@ -37,6 +38,9 @@ INTERVAL_S = 2.0
 SPOKE_INTERVAL_S = 20.0
 """The same for a route from or to a spoke."""
 TIMEOUT_S = 3.0
+BYPASS_ENDS_PER_S = 1 / 30
+"""A busy primary also causes bypasses. Ending one needs new handshakes, which would cause the next."""
+BYPASS_ENDS_BURST = 3
 
 
 async def read_banner(gateway: Address, name: str, deadline: float, protocol: str = "") -> str:
@@ -116,6 +120,7 @@ class RouteMonitor:
         self._context = context
         self._locator = locator
         self._retire = retire
+        self._bypass_ends = TokenBucket(BYPASS_ENDS_PER_S, BYPASS_ENDS_BURST)
         self._hops: dict[tuple[str, Address], str] = {}
         """The last result of `next_hop`, by destination and local gateway."""
         self._settling: set[str] = set()
@@ -217,7 +222,8 @@ class RouteMonitor:
             gateway = ours[int(now / INTERVAL_S) % len(ours)]
             sni = server_name(name, self._context.config.identity.domain, BANNER_NODE)
             with suppress(ProconsulError, OSError, ValueError):
-                if await read_banner(gateway.address, sni, now + TIMEOUT_S):
+                banner = await read_banner(gateway.address, sni, now + TIMEOUT_S)
+                if banner and (self._detours.get(name) or self._bypass_ends.take(now)):
                     locator.end_bypass(name)
                     locator.worked(gateway, name)
                     self._retire(name)

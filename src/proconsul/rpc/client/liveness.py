@@ -27,6 +27,10 @@ PING_TIMEOUT_S = 30.0
 """A silent connection for which no replacement is found is closed after this time."""
 SECOND_PING_TIMEOUT_S = 5.0
 RETRANSMISSION_S_MIN = 0.25
+BUSY_DELAY_S = 4.0
+"""After a late response, a second connection waits this much longer. Handshakes add to an overload."""
+BUSY_S = 60.0
+"""That delay ends once the server has responded promptly for this long."""
 
 Dial = Callable[[], Awaitable[PooledConnection]]
 """Opens another connection to the same server. Raises `ProconsulError`."""
@@ -37,6 +41,7 @@ async def watch(connection: PooledConnection, dial: Dial) -> PooledConnection | 
     session = connection.session
     clock = asyncio.get_running_loop().time
     session.probe(PING_TIMEOUT_S)  # measures the round-trip time
+    busy_until = 0.0
     while not session.closed:
         quiet_s = _quiet_s(connection)
         timeout_s = (
@@ -55,9 +60,14 @@ async def watch(connection: PooledConnection, dial: Dial) -> PooledConnection | 
         ):
             continue
         session.probe(PING_TIMEOUT_S)
-        while await session.stays_silent(heard_at, 2 * _retransmission_s(connection)):
+        if not await session.stays_silent(heard_at, 2 * _retransmission_s(connection)):
+            continue
+        pause_s = BUSY_DELAY_S if clock() < busy_until else 0.0
+        while await session.stays_silent(heard_at, pause_s):
             if (replacement := await _try_second(connection, heard_at, dial)) is not None:
                 return replacement
+            pause_s = 2 * _retransmission_s(connection)
+        busy_until = clock() + BUSY_S
     return None
 
 
