@@ -14,7 +14,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.unrelated_branches import known_datacenters, omissible
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
-from proconsul.federation.membership.protocol import Interest
+from proconsul.federation.membership.protocol import NAMES_MAX, Interest
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
@@ -44,7 +44,7 @@ class Interests:
         if not self._context.is_branch:
             return None
         known = known_datacenters(self._context.membership.current)
-        return Interest(self._related, tuple(sorted(known)))
+        return Interest(self._related, tuple(sorted(known)[:NAMES_MAX]))
 
     def note(self, branch: str, interest: Interest | None) -> None:
         """Keeps the report of an authenticated branch. 0.2.0 makes none, and is related to all others."""
@@ -109,4 +109,5 @@ def related_datacenters(services: list[c.NodeService], intentions: Iterable[Inte
 
 
 def _bounded(names: tuple[str, ...]) -> tuple[str, ...]:
-    return names if sum(map(len, names)) <= RELATED_CHARS_MAX else _EVERYBODY.related
+    fits = len(names) <= NAMES_MAX and sum(map(len, names)) <= RELATED_CHARS_MAX
+    return names if fits else _EVERYBODY.related

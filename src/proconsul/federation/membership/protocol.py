@@ -9,7 +9,7 @@ Each message is JSON after a 4-byte big-endian length.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 
@@ -28,6 +28,8 @@ HELLO_BYTES_MAX = 256 << 10
 """It is read before the sender is known to be listed."""
 UPDATE_BYTES_MAX = 512 << 10
 PROOFS_MAX = 8
+NAMES_MAX = 4096
+"""The datacenters in each list of an `Interest`."""
 MESSAGE_BYTES_MAX = 64 << 20
 """Enough for 80,000 machines."""
 
@@ -35,9 +37,9 @@ MESSAGE_BYTES_MAX = 64 << 20
 class Interest(msgspec.Struct, frozen=True):
     """The datacenters whose rows a branch needs (ADR 80). Both lists are sorted."""
 
-    related: tuple[str, ...] = ()
+    related: Annotated[tuple[str, ...], msgspec.Meta(max_length=NAMES_MAX)] = ()
     """Those that it calls, or that may call it. `ALL_BRANCHES` stands for every branch."""
-    known: tuple[str, ...] = ()
+    known: Annotated[tuple[str, ...], msgspec.Meta(max_length=NAMES_MAX)] = ()
     """Those of which it has any row. It needs their revocations, even if they are no longer related."""
 
 
