@@ -19,11 +19,19 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.mesh.envoy import tunnels
+from proconsul.mesh.envoy.gateway_routes import CHECK_S_MAX
 from proconsul.mesh.splicer import protocol
-from proconsul.mesh.splicer_plan import SERVICES_PORT
+from proconsul.mesh.splicer_plan import RELAYED_PORT, SERVICES_PORT
 from tests.interop.envoy_support import Client, connect, eventually
 from tests.interop.test_envoy_tunnels import HELLO, download_slowly, plain_service, send
-from tests.interop.tunnel_support import Gateway, Sites, running_sites, wait_until_cut, works
+from tests.interop.tunnel_support import (
+    Gateway,
+    Sites,
+    running_sites,
+    service_in,
+    wait_until_cut,
+    works,
+)
 from tests.support.simulation.envoy import MARK
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
@@ -180,6 +188,36 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: i
             await client.reader.read()
         await was_reset.wait()
         await client.close()
+
+
+@pytest.mark.extended
+async def test_relayed_calls_have_their_own_budget_and_strangers_hold_no_connection(
+    sites: Sites,
+) -> None:
+    hub, _, _ = await sites.start("hub", "depot", "shop")
+    await has_spares(hub)
+    await hub.envoy.shows("/clusters", "failed_active_hc", is_present=False)
+    names = [service_in("shop"), f"no-{service_in('shop')}", "nobody.server.shop.consul"]
+    for datacenter in ("shop", "depot"):
+        names += [
+            f"{label}{BANNER_NODE}.server.{datacenter}.consul" for label in ("", "x.", "servers.")
+        ]
+    hellos = [*map(client_hello, names), client_hello("nobody.server.depot.consul")]
+    hellos.append(client_hello(names[0], protocol=f"services.{BANNER_NODE}.server."))
+    strangers = [
+        await send(hub.address, marks * MARK + hello) for marks in (1, 2) for hello in hellos
+    ]
+    await asyncio.sleep(1)
+    assert await hub.count("cluster.transit.upstream_cx_active")
+    used = re.findall(
+        r"shop.internal.*:(\d+)::cx_total::([1-9])", await hub.envoy.admin_get("/clusters")
+    )
+    assert used == 2 * [(str(RELAYED_PORT), "3")]
+    await asyncio.sleep(CHECK_S_MAX + 3)
+    print(await hub.envoy.admin_get("/stats?usedonly&filter=cx_active|active_conn"))
+    assert not await hub.count("active_connections")
+    for stranger in strangers:
+        await stranger.close()
 
 
 @pytest.mark.extended

@@ -13,6 +13,7 @@ PLAN_SOCKET = "plan"
 APPLIED = b"applied\n"
 SERVICES_PORT = 8307
 SERVERS_PORT = 8308
+RELAYED_PORT = 8306
 """The ports of a stand-in. At a site, the exit has the first, and the legacy gate has the second."""
 VISITOR_HINT = "proconsul-visitor"
 """An API or ingress gateway offers this ALPN name, so that its calls count against the budget of visitors."""

@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from proconsul.domain.federation.gateway_banner import Banner
-from proconsul.mesh.splicer.budgets import CallBudgets
+from proconsul.mesh.splicer.budgets import new_budgets
 from proconsul.mesh.splicer.main import Splicer
 from proconsul.mesh.splicer.relay import StandIn
 from proconsul.mesh.splicer.sockets import SocketAddress
@@ -72,6 +72,8 @@ class SimulatedSocket:
         if self.stream.transport.process.is_alive:
             self.stream.transport.close()
 
+    reset = close
+
 
 def _port_of(address: SocketAddress) -> Address:
     return rules.socket_port(address) if isinstance(address, str) else address
@@ -99,7 +101,11 @@ async def connect(address: SocketAddress) -> SimulatedSocket:
 
 class _Copier:
     async def carry(
-        self, call: SimulatedSocket, carrier: SimulatedSocket, wait_for_start: Any = None
+        self,
+        call: SimulatedSocket,
+        carrier: SimulatedSocket,
+        wait_for_start: Any = None,
+        _handshake: Any = None,
     ) -> None:
         if wait_for_start:
             key = id(call).to_bytes(8)
@@ -139,7 +145,7 @@ class Tunnels:
     """The splicer of one Envoy."""
 
     def __init__(self) -> None:
-        self._splicer = Splicer(TaskScope("splicer"), _Copier(), CallBudgets())
+        self._splicer = Splicer(TaskScope("splicer"), _Copier(), new_budgets())
 
     def update(self, cluster: Any) -> None:
         """Applies the plan in a cluster's health check."""

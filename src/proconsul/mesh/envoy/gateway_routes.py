@@ -14,6 +14,7 @@ from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from msgspec import structs
 
 from proconsul.domain.federation.gateway_banner import (
@@ -30,7 +31,7 @@ from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.leases import Leases, lease_name, set_leases
 from proconsul.mesh.envoy.listeners import Bind
-from proconsul.mesh.envoy.resources import encode
+from proconsul.mesh.envoy.resources import edit_configs, encode
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
 from proconsul.mesh.envoy.uplinks import Uplink
@@ -38,6 +39,8 @@ from proconsul.mesh.envoy.uplinks import Uplink
 PROXY_CALLERS = "mesh_gateway.datacenters.proxies"
 SERVER_CALLERS = "mesh_gateway.datacenters.servers"
 """The names of the filters that admit callers, and the prefixes of their statistics."""
+CHECK_S_MAX = 20.0
+"""Without it, a stranger could keep the half-closed connection of a forwarded check for ever."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,8 @@ class GatewayRoute:
     has_transit: bool = False
     is_tunnelled: bool = False
     """True if the destination is outbound-only."""
+    is_spliced: bool = False
+    """True if `endpoints` are stand-ins of the splicer."""
     round_trip_ms: int = 0
     """The step for the slowest of the routes there."""
     direct_check_name: str = ""
@@ -262,7 +267,10 @@ def forward(route: GatewayRoute, cluster: str) -> Filter:
 
 def forward_check(cluster: str) -> Filter:
     """Forwards checks, so that they are neither logged nor counted as calls."""
-    return listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
+    forwarding = listeners.tcp_filter(relays.CHECKS, cluster, listeners.SERVICE_ATTEMPTS_MAX)
+    for proxy in edit_configs([forwarding], TcpProxy):
+        proxy.max_downstream_connection_duration.CopyFrom(clusters.duration(CHECK_S_MAX))
+    return forwarding
 
 
 def sni_chain(

@@ -230,7 +230,9 @@ def _add_tunnels(
         gateways = by_name[relay.name].gateways
         planner.add_relay(relay, gateways, snapshot.datacenter, tunnels.own_id)
     spokes = {spoke: by_name[spoke.name].tunnelled for spoke in tunnels.spokes}
-    stand_ins = planner.add_spokes(min(snapshot.binds), spokes)
+    stand_ins = planner.add_spokes(
+        min(snapshot.binds), spokes, accepts_legacy=tunnels.accepts_legacy
+    )
     for spoke, tunnelled in spokes.items():
         found = [row for row in tunnelled if row.id in stand_ins]
         by_name[spoke.name] = replace(
@@ -367,7 +369,11 @@ def _with_relays(
     node = f"{'servers' if route.for_servers else 'services'}.{BANNER_NODE}"
     check_name = server_sni(to.name, snapshot.domain, node)
     route = replace(
-        route, has_transit=to.has_transit, is_tunnelled=bool(to.tunnelled), check_name=check_name
+        route,
+        has_transit=to.has_transit,
+        is_tunnelled=bool(to.tunnelled),
+        is_spliced=bool(to.tunnelled and snapshot.splicer_directory),
+        check_name=check_name,
     )
     if to.next_hops == (to.name,) and not route.is_public:
         return route

@@ -44,8 +44,9 @@ UNLOGGED = frozenset(
 )
 """The statistics prefixes of filters without access logs. The last listener logs each relayed stream."""
 TUNNELLED_CALLS_MAX = 448
-"""Four chains lead from other gateways into a tunnel. Together they take under half of a site's budget,
-and leave an eighth of a legacy tunnel's streams free."""
+"""Without a splicer, four chains lead from other gateways into a legacy tunnel, and leave an eighth free."""
+SPLICED_CALLS_MAX = 6144
+"""It exceeds a site's budgets, because only the splicer can evict an unfinished handshake."""
 CHECKS_RESERVED = 1024
 """The number of connections that a relay's circuit breaker for a destination reserves for checks."""
 _SO_SNDBUF = 7
@@ -88,7 +89,9 @@ def mark_detours(cluster: Cluster, marks: int = 1) -> None:
     )
 
 
-def transit_limit(cluster: str, own_limit: int | None = None, *, is_tunnelled: bool) -> Filter:
+def transit_limit(
+    cluster: str, own_limit: int | None = None, *, is_tunnelled: bool, is_spliced: bool
+) -> Filter:
     """Returns a filter that reserves capacity in a cluster for checks, and for the relay's own calls.
 
     Relayed calls get half of `own_limit`, which is the cluster's circuit breaker if an operator has set one.
@@ -97,7 +100,7 @@ def transit_limit(cluster: str, own_limit: int | None = None, *, is_tunnelled: b
     if own_limit is not None:
         calls_max = max(own_limit // 2, 1)
     if is_tunnelled:
-        calls_max = min(calls_max, TUNNELLED_CALLS_MAX)
+        calls_max = min(calls_max, SPLICED_CALLS_MAX if is_spliced else TUNNELLED_CALLS_MAX)
     limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
     return listeners.network_filter("connection_limit", limit)
 

@@ -7,6 +7,9 @@ than it has received, which is what prevents loops.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
 
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
@@ -22,10 +25,12 @@ from proconsul.mesh.envoy.gateway_routes import (
     checked_priority,
     forward,
     forward_check,
+    route_clusters,
     sni_chain,
 )
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.splicer_plan import RELAYED_PORT
 
 
 def add_transit(
@@ -42,15 +47,38 @@ def add_transit(
     own_limit = Settings(limits).number("max_connections")
     direct = [relays.transit_chain(relays.ONWARD)]
     onward: list[bytes] = []
-    for route in routes:
+    for route in map(_with_relayed_budget, routes):
         name = _direct_name(route)
         assembly.add(name, _direct_cluster, route, is_dns_logical)
+        if (copy := _onward_name(route)) not in (name, route.cluster):
+            assembly.add(copy, route_clusters, replace(route, cluster=copy), is_dns_logical, None)
         direct += assembly.share(name, None, _direct_chains, route) or ()
         onward += assembly.share(name, None, _onward_chains, route, own_limit) or ()
     responses = [*_response_chains(datacenter, routes)]
     for name, chains in ((relays.ONWARD, onward), (relays.TRANSIT, direct)):
         bind = relays.transit_bind(name, binds, splicer_directory)
         assembly.add(f"the {name} listener", relays.transit_listener, bind, chains + responses)
+
+
+def _with_relayed_budget(route: GatewayRoute) -> GatewayRoute:
+    """Returns the route with the port at which the splicer counts calls as relayed (ADR 79)."""
+    if not route.is_spliced or route.for_servers:
+        return route
+    endpoints = tuple(structs.replace(row, port=RELAYED_PORT) for row in route.endpoints)
+    detours = tuple(
+        row if row.is_relay else checked_priority(endpoints, row.datacenter)
+        for row in route.detours
+    )
+    return replace(route, endpoints=endpoints, detours=detours)
+
+
+def _onward_name(route: GatewayRoute) -> str:
+    """Names the relay's own cluster, or its copy, if that has a detour. Only then are its checks binding."""
+    if len(route.detours) < 2:
+        return _direct_name(route)
+    if route.is_spliced and not route.for_servers:
+        return f"{relays.TRANSIT}~{relays.ONWARD}~{route.cluster}"
+    return route.cluster
 
 
 def _direct_name(route: GatewayRoute) -> str:
@@ -78,8 +106,8 @@ def _direct_chains(route: GatewayRoute) -> list[bytes]:
     name = _direct_name(route)
     checks = [route.check_name]
     if route.for_servers:
-        checks.append(f"{BANNER_NODE}.{route.cluster}")
-    limit = relays.transit_limit(name, is_tunnelled=route.is_tunnelled)
+        checks += [f"{BANNER_NODE}.{route.cluster}", f"*.{BANNER_NODE}.{route.cluster}"]
+    limit = relays.transit_limit(name, is_tunnelled=route.is_tunnelled, is_spliced=route.is_spliced)
     return [
         sni_chain(name, route.server_names, limit, forward(route, name)),
         sni_chain(route.check_name, checks, forward_check(name)),
@@ -87,19 +115,18 @@ def _direct_chains(route: GatewayRoute) -> list[bytes]:
 
 
 def _onward_chains(route: GatewayRoute, own_limit: int | None) -> list[bytes]:
-    """Leads to the relay's own route if that has a detour. Only then are its checks always binding."""
-    has_detour = len(route.detours) > 1
-    cluster = route.cluster if has_detour else _direct_name(route)
+    cluster = _onward_name(route)
     limit = relays.transit_limit(
         cluster,
-        own_limit if has_detour and not route.for_servers else None,
+        own_limit if cluster == route.cluster and not route.for_servers else None,
         is_tunnelled=route.is_tunnelled,
+        is_spliced=route.is_spliced,
     )
     chains = [sni_chain(route.cluster, route.server_names, limit, forward(route, cluster))]
     if route.for_servers:
         probe = forward_check(cluster)
         name = f"{BANNER_NODE}.{route.cluster}"
-        chains.append(sni_chain(name, [name], probe))
+        chains.append(sni_chain(name, [name, f"*.{name}"], probe))
         name = f"{ROUTE_NODE}.{route.cluster}"
         chains.append(sni_chain(name, [name], probe, protocols=[ONWARD_PROTOCOL]))
     return chains

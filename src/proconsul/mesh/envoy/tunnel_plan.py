@@ -51,33 +51,40 @@ class TunnelPlanner:
         """The filter chains for the gateway's ordinary listener."""
 
     def add_spokes(
-        self, own: Bind, spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]]
+        self,
+        own: Bind,
+        spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]],
+        *,
+        accepts_legacy: bool,
     ) -> dict[str, StandInAddresses]:
         """Admits the gateways of sites at this relay. Returns their stand-ins by tunnel ID."""
-        legacy, self.entrances = legacy_relay.add_stand_ins(self._assembly, own, spokes)
+        legacy, self.entrances = legacy_relay.add_stand_ins(
+            self._assembly, own, spokes if accepts_legacy else {}
+        )
         if not self._directory:
             return {name: StandInAddresses(row, row) for name, row in legacy.items()}
         names = {spoke.name: [row.id for row in rows] for spoke, rows in spokes.items()}
         hosts = tunnels.loopback_hosts(self._directory, names)
         stand_ins = {}
         for spoke, gateways in spokes.items():
-            for gateway in (row for row in gateways if row.id in legacy):
-                host = hosts[gateway.id]
-                self._add_entrance(spoke, gateway.id, host, legacy[gateway.id])
+            for gateway in (row for row in gateways if row.id in hosts):
+                site = SiteGateway(spoke.name, self._socket_path(gateway.id), hosts[gateway.id])
+                if fallback := legacy.get(gateway.id):
+                    site = site._replace(legacy_host=fallback.host, legacy_port=fallback.port)
+                self._add_entrance(spoke, gateway.id, site, len(gateways))
                 stand_ins[gateway.id] = StandInAddresses(
-                    ClusterEndpoint(host, SERVICES_PORT, gateway.healthy),
-                    ClusterEndpoint(host, SERVERS_PORT, gateway.healthy),
+                    ClusterEndpoint(site.host, SERVICES_PORT, gateway.healthy),
+                    ClusterEndpoint(site.host, SERVERS_PORT, gateway.healthy),
                 )
         return stand_ins
 
     def _add_entrance(
-        self, spoke: TunnelPeer, name: str, host: str, legacy: ClusterEndpoint
+        self, spoke: TunnelPeer, name: str, site: SiteGateway, gateway_count: int
     ) -> None:
-        path = self._socket_path(name)
         if chain := self._assembly.share(name, None, tunnel_relay.entrance_chain, spoke, name):
-            self._assembly.add(name, tunnel_relay.entrance_cluster, name, path)
+            self._assembly.add(name, tunnel_relay.entrance_cluster, name, site.path, gateway_count)
             self.entrances.append(chain)
-            self._sites.append(SiteGateway(spoke.name, path, host, legacy.host, legacy.port))
+            self._sites.append(site)
 
     def add_relay(
         self, relay: TunnelPeer, gateways: Sequence[ClusterEndpoint], datacenter: str, own_id: str

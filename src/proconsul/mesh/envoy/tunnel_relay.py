@@ -15,8 +15,10 @@ from proconsul.mesh.envoy.leases import set_leases
 from proconsul.mesh.envoy.resources import XdsResource, encode
 from proconsul.mesh.envoy.tunnels import TunnelPeer
 
-CONNECTIONS_MAX = 4096 + 2048 + 4608 + 512
+CONNECTIONS_MAX = 4096 + 2048 + 3072 + 2048 + 512
 """For one gateway: its shares of the splicer's budgets, and its spares."""
+SITE_CONNECTIONS_MAX = 16_384
+"""For all gateways of a site, since a hostile one can keep connections that the splicer has closed."""
 
 
 def entrance_chain(spoke: TunnelPeer, tunnel_id: str) -> bytes:
@@ -35,10 +37,10 @@ def entrance_chain(spoke: TunnelPeer, tunnel_id: str) -> bytes:
     return encode(chain)
 
 
-def entrance_cluster(tunnel_id: str, path: str) -> Part:
-    """Yields the cluster for the splicer's socket at `path`."""
+def entrance_cluster(tunnel_id: str, path: str, gateway_count: int) -> Part:
+    """Yields the cluster for the splicer's socket at `path`. The site has `gateway_count` gateways."""
     cluster = tunnels.splicer_cluster(_cluster_name(tunnel_id), path)
-    limit = UInt32Value(value=CONNECTIONS_MAX)
+    limit = UInt32Value(value=min(CONNECTIONS_MAX, SITE_CONNECTIONS_MAX // gateway_count))
     cluster.circuit_breakers.thresholds.add(max_connections=limit, max_pending_requests=limit)
     yield XdsResource.of(cluster.name, cluster)
 

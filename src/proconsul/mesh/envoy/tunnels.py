@@ -82,6 +82,8 @@ class GatewayTunnels:
     """Without it, a running Envoy keeps its last certificate, and a new one completes no handshake."""
     spokes: tuple[TunnelPeer, ...] = ()
     relays: tuple[TunnelPeer, ...] = ()
+    accepts_legacy: bool = True
+    """False if this relay refuses the tunnels of release 0.2.0."""
 
 
 def tunnel_id(datacenter: str, node: str, service_id: str) -> str:

@@ -1,4 +1,4 @@
-"""Decides with which datacenters a mesh gateway has reverse tunnels, and whom it trusts there (ADR 64).
+"""Decides with which datacenters a mesh gateway has reverse tunnels, and whom it trusts there (ADR 79).
 
 A gateway without tunnels sends no further query, and requests no certificate.
 """
@@ -12,6 +12,7 @@ from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME
 from proconsul.domain.mesh.ca.spiffe import GatewayId
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelPeer, tunnel_id
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
@@ -40,6 +41,14 @@ def collect_tunnels(
             "`proconsul connect envoy`, with Envoy 1.40 or later and without a template",
         )
         return None, Banner.TUNNELS_UNSUPPORTED
+    accepts_legacy = not Settings(gateway.proxy.config).flag("refuse_legacy_tunnels")
+    if spokes and not (accepts_legacy or inputs.splicer_directory):
+        inputs.leave_out(
+            _PART,
+            "refuse_legacy_tunnels is set, but this gateway has no splicer, so start it again by "
+            "`proconsul connect envoy`, without -bootstrap",
+        )
+        return None, Banner.TUNNELS_UNSUPPORTED
     fault = None
     with inputs.section("the certificate for tunnels") as leaf:
         leaf.value = inputs.get(gateway_leaf)
@@ -54,6 +63,7 @@ def collect_tunnels(
         leaf=leaf.value,
         spokes=tuple(filter(None, (tunnel_peer(row, trust) for row in spokes))),
         relays=tuple(filter(None, (tunnel_peer(row, trust) for row in relays))),
+        accepts_legacy=accepts_legacy,
     )
     return tunnels, fault
 

@@ -15,11 +15,14 @@ import termios
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 
+from proconsul.mesh.splicer.handshakes import HandshakeProgress
 from proconsul.mesh.splicer.protocol import LENGTH_BYTES
 from proconsul.mesh.splicer.sockets import BareSocket
 
 RESET_DELAY_S = 0.1
 """Envoy discards unsent data when it gets a reset, so it first gets time to pass on a last short message."""
+LINGER_S = 3.0
+"""The time in which a caller can read an alert or a banner, and close, before it gets a reset."""
 IDLE_PIPES_MAX = 16
 
 
@@ -38,35 +41,48 @@ class Copier:
         call: BareSocket,
         carrier: BareSocket,
         wait_for_start: Callable[[], Awaitable[None]] | None = None,
+        handshake: HandshakeProgress | None = None,
     ) -> None:
         """Copies until both directions have ended. After any failure, it resets `call`.
 
         `carrier` leads to the other splicer. Its frames begin when `wait_for_start` has returned.
+        With `handshake`, a caller that the site has not accepted gets no FIN unless it closes first.
         """
         async with reset_on_failure(call), asyncio.TaskGroup() as group:
-            sending = group.create_task(self._send_frames(call, carrier))
+            sending = group.create_task(self._send_frames(call, carrier, handshake))
             if wait_for_start:
                 await wait_for_start()
             # A failed write consumes the socket's error, after which a read would see an orderly
             # end. This runs in the group's own task, so its failure cancels the reader first.
-            await self._receive_frames(carrier, call)
+            await self._receive_frames(carrier, call, handshake)
+            if handshake and not handshake.is_accepted:
+                # After a FIN, Envoy ignores our reset, and keeps the connection until the caller closes.
+                await asyncio.wait_for(sending, LINGER_S if handshake.site_bytes else 0)
+            call.raw.shutdown(socket.SHUT_WR)
             watching = group.create_task(carrier.wait_readable())
             await asyncio.wait([sending, watching], return_when=asyncio.FIRST_COMPLETED)
             watching.cancel()
             if not sending.done():
                 raise ConnectionError("the other splicer has closed before our last frame")
 
-    async def _send_frames(self, call: BareSocket, carrier: BareSocket) -> None:
+    async def _send_frames(
+        self, call: BareSocket, carrier: BareSocket, handshake: HandshakeProgress | None
+    ) -> None:
         while True:
             count = await wait_for_data(call)
+            if handshake and count:
+                handshake.note_caller_data()
             await self.move(call, carrier, count, count.to_bytes(LENGTH_BYTES))
             if not count:
                 return
 
-    async def _receive_frames(self, carrier: BareSocket, call: BareSocket) -> None:
+    async def _receive_frames(
+        self, carrier: BareSocket, call: BareSocket, handshake: HandshakeProgress | None
+    ) -> None:
         while count := int.from_bytes(await carrier.read_exactly(LENGTH_BYTES)):
+            if handshake:
+                handshake.site_bytes += count
             await self.move(carrier, call, count)
-        call.raw.shutdown(socket.SHUT_WR)
 
     async def move(
         self, source: BareSocket, target: BareSocket, count: int, header: bytes = b""

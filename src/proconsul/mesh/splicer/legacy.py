@@ -10,12 +10,20 @@ import socket
 from contextlib import closing, suppress
 
 from proconsul.mesh.splicer import sockets
+from proconsul.mesh.splicer.budgets import CallKind
 from proconsul.mesh.splicer.copying import Copier, reset_on_failure, wait_for_data
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import SERVERS_PORT, RelayGateway, SiteGateway
 from proconsul.runtime import portable
 from proconsul.runtime.scope import TaskScope
 
+POOLS = {
+    CallKind.SERVICES: 4096,
+    CallKind.VISITORS: 2048,
+    CallKind.SERVERS: 896,
+    CallKind.RELAYED: 896,
+}
+"""One tunnel gets half of each, which leaves at least 128 of its 2,048 streams to the relay's services."""
 REFUSAL_S_MAX = 5.0
 """A slower failure is that of the link, which the legacy tunnel would not pass either."""
 RETRY_S = 30.0

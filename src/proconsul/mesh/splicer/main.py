@@ -14,7 +14,7 @@ import sys
 from contextlib import closing, suppress
 
 from proconsul.mesh.splicer import sockets
-from proconsul.mesh.splicer.budgets import CallBudgets
+from proconsul.mesh.splicer.budgets import CallBudgets, new_budgets
 from proconsul.mesh.splicer.copying import Copier
 from proconsul.mesh.splicer.relay import StandIn
 from proconsul.mesh.splicer.site import RelayDialler
@@ -90,7 +90,7 @@ def _drop_capabilities() -> None:
 async def _run(directory: str) -> None:
     lifeline = BareSocket(socket.socket(fileno=sys.stdin.fileno()))
     async with TaskScope("splicer") as scope:
-        splicer = Splicer(scope, Copier(), CallBudgets())
+        splicer = Splicer(scope, Copier(), new_budgets())
         plans = sockets.BareListener(scope, f"{directory}/{PLAN_SOCKET}", splicer.serve_plan)
         with closing(plans), suppress(OSError):
             lifeline.send(b"+")

@@ -18,11 +18,18 @@ from proconsul.domain.federation.gateway_banner import (
     Banner,
 )
 from proconsul.mesh.splicer import legacy, protocol, sockets
-from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind
-from proconsul.mesh.splicer.copying import Copier
+from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind, new_budgets
+from proconsul.mesh.splicer.copying import LINGER_S, Copier
+from proconsul.mesh.splicer.handshakes import HandshakeProgress
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer.spares import Spare, SpareStock
-from proconsul.mesh.splicer_plan import SERVERS_PORT, SERVICES_PORT, VISITOR_HINT, SiteGateway
+from proconsul.mesh.splicer_plan import (
+    RELAYED_PORT,
+    SERVERS_PORT,
+    SERVICES_PORT,
+    VISITOR_HINT,
+    SiteGateway,
+)
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.splicer")
@@ -46,6 +53,7 @@ class StandIn:
         self._gateway = gateway
         self._copier = copier
         self._budgets = budgets
+        self._legacy_budgets = new_budgets(legacy.POOLS)
         self._warned_at: dict[str, float] = {}
         self._server_carriers: set[Spare] = set()
         self.stock: SpareStock | None = None
@@ -54,6 +62,7 @@ class StandIn:
                 (gateway.path, self._serve_site),
                 ((gateway.host, SERVICES_PORT), partial(self._serve_call, CallKind.SERVICES)),
                 ((gateway.host, SERVERS_PORT), partial(self._serve_call, CallKind.SERVERS)),
+                ((gateway.host, RELAYED_PORT), partial(self._serve_call, CallKind.RELAYED)),
             ):
                 stack.callback(sockets.BareListener(scope, address, serve).close)
             self._acceptors = stack.pop_all()
@@ -101,16 +110,38 @@ class StandIn:
                 return
         if kind is CallKind.SERVICES and VISITOR_HINT.encode() in hello:
             kind = CallKind.VISITORS
+        datacenter = self._gateway.datacenter
         try:
-            with self._budgets.admit(self._gateway.datacenter, kind):
-                if self.stock:
-                    await self._carry(kind, call)
-                else:
+            if self.stock:
+                await self._admit(kind, call)
+            else:
+                with (
+                    self._legacy_budgets[kind].admit(datacenter),
+                    self._budgets[kind].admit(datacenter),
+                ):
                     await legacy.pass_call(self._gateway, call, self._copier)
         except BudgetSpentError as error:
             self._warn(kind, f"{error}, so further ones are refused")
 
-    async def _carry(self, kind: CallKind, call: BareSocket) -> None:
+    async def _admit(self, kind: CallKind, call: BareSocket) -> None:
+        budget = self._budgets[kind]
+        datacenter = self._gateway.datacenter
+        eviction = asyncio.timeout(None)
+
+        def evict() -> None:
+            eviction.reschedule(0)
+            self._warn(
+                "eviction", f"too many unfinished handshakes with {datacenter}, closing the oldest"
+            )
+
+        try:
+            async with eviction:
+                with budget.admit(datacenter, evict) as slot:
+                    await self._carry(kind, call, HandshakeProgress(partial(budget.protect, slot)))
+        except TimeoutError:
+            call.reset()
+
+    async def _carry(self, kind: CallKind, call: BareSocket, handshake: HandshakeProgress) -> None:
         spare = None
         async with asyncio.timeout(SETUP_TIMEOUT_S):
             while spare is None and self.stock:
@@ -121,7 +152,9 @@ class StandIn:
             self._server_carriers.add(spare)
         try:
             spare.connection.send(protocol.START)
-            await self._copier.carry(call, spare.connection, partial(self._confirm, spare))
+            await self._copier.carry(
+                call, spare.connection, partial(self._confirm, spare), handshake
+            )
         finally:
             self._server_carriers.discard(spare)
             spare.close()
@@ -148,3 +181,8 @@ async def _pass_check(check: BareSocket) -> None:
     """Responds in the site's place, so that no health check costs it a connection."""
     await check.read(HELLO_BYTES_MAX)
     check.send(Banner.READY.encode())
+    try:
+        async with asyncio.timeout(LINGER_S):
+            await check.read(1)
+    finally:
+        check.reset()  # After a FIN, a stranger could keep its connection to Envoy.

@@ -133,7 +133,8 @@ class SpareStock:
         if (kind := next(iter(self._waiters), None)) is None:
             return None
         queue = self._waiters.pop(kind)
-        waiter = queue.popleft()
+        # In the order of arrival, a backlog would make every call late (Maurer, "Fail at Scale", 2015).
+        waiter = queue.pop() if len(queue) > protocol.ORDERS_MAX else queue.popleft()
         if queue:
             self._waiters[kind] = queue
         return waiter

@@ -136,6 +136,24 @@ async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of
     assert not sites
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("refuses", [True, False])
+@pytest.mark.parametrize("directory", ["/run/splicer", ""])
+async def test_a_relay_can_refuse_legacy_tunnels(refuses: bool, directory: str) -> None:
+    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
+    proxy = structs.replace(GATEWAY.proxy, config={"refuse_legacy_tunnels": refuses})
+    async with running_agent() as agent:
+        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**AT_RELAY))
+        gateway = structs.replace(GATEWAY, proxy=proxy)
+        seen = agent.serve(gateway, has_tunnels=True, splicer_directory=directory)
+        await asyncio.sleep(10)
+    text = text_of(seen[-1])
+    assert ("reverse_tunnel" in text) is not refuses
+    assert ("spare-" in text) is bool(directory)
+    assert (Banner.TUNNELS_UNSUPPORTED in text) is (refuses and not directory)
+
+
 def usable_stand_ins(resources: ResourceSet) -> set[str]:
     rows = resources.by_type[ENDPOINT].values()
     return {

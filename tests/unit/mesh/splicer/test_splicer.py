@@ -13,6 +13,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,10 +21,11 @@ import pytest
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, Banner, client_hello
 from proconsul.mesh.envoy.tunnels import loopback_hosts
 from proconsul.mesh.splicer import copying, launch, protocol, relay, sockets, spares
-from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind
+from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudget, CallKind, new_budgets
 from proconsul.mesh.splicer.main import Splicer
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import (
+    RELAYED_PORT,
     SERVERS_PORT,
     SERVICES_PORT,
     VISITOR_HINT,
@@ -36,6 +38,8 @@ from tests.interop.envoy_support import eventually
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="gateways need Linux")
 SESSION = b"12345678"
 VISITOR = VISITOR_HINT.encode()
+FLIGHT = 900
+"""The size of a first response in TLS."""
 
 
 def frame(data: bytes) -> bytes:
@@ -48,7 +52,7 @@ class Hub:
         hosts = loopback_hosts(directory, {"shop": ["shop"], "ship": ["ship"]})
         self.sites = {name: SiteGateway(name, f"{directory}/{name}", hosts[name]) for name in hosts}
         self.copier = stack.enter_context(closing(copying.Copier()))
-        self.splicer = Splicer(scope, self.copier, CallBudgets(dict.fromkeys(CallKind, 6)))
+        self.splicer = Splicer(scope, self.copier, new_budgets(dict.fromkeys(CallKind, 6)))
         assert self.splicer.apply(SplicerPlan(tuple(self.sites.values())))
         stack.callback(self.splicer.apply, SplicerPlan())
         self.stack = stack
@@ -81,9 +85,20 @@ class Hub:
 @pytest.fixture
 async def hub(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Hub]:
     monkeypatch.setattr(copying, "RESET_DELAY_S", 0)
+    monkeypatch.setattr(copying, "LINGER_S", 0.01)
+    monkeypatch.setattr(relay, "LINGER_S", 0.01)
     with ExitStack() as stack:
         async with TaskScope("test") as scope:
             yield Hub(stack, scope)
+
+
+async def converse(call: BareSocket, carrier: BareSocket, *sizes: int) -> None:
+    """The site sends messages of these sizes, and the caller replies to each."""
+    for size in sizes:
+        carrier.send(frame(bytes(size)))
+        await call.read_exactly(size)
+        call.send(b"x")
+        assert await carrier.read_exactly(5) == frame(b"x")
 
 
 async def expect_closed(connection: BareSocket) -> None:
@@ -160,34 +175,107 @@ async def test_the_data_of_a_broken_call_reaches_no_other(hub: Hub) -> None:
 
 @pytest.mark.parametrize(
     ("hello", "port"),
-    [(VISITOR, SERVICES_PORT), (b"stranger", SERVERS_PORT)],
-    ids=["visitors", "strangers"],
+    [(VISITOR, SERVICES_PORT), (b"stranger", SERVERS_PORT), (b"spoke", RELAYED_PORT)],
+    ids=["visitors", "strangers", "relayed"],
 )
 async def test_a_flood_leaves_capacity_for_private_calls_and_other_sites(
     hub: Hub, hello: bytes, port: int
 ) -> None:
     control = await hub.session("shop")
+    calls = []
     for _ in range(3):
-        await hub.call("shop", hello, port)
+        calls.append(await hub.call("shop", hello, port))
         assert await control.read(1) == protocol.DIAL
-    await expect_closed(await hub.call("shop", hello, port))
-    await hub.call("shop", b"private")
+    calls.insert(1, await hub.call("shop", b"private"))
     assert await control.read(1) == protocol.DIAL
-    for expected in (hello, b"private", hello, hello):
-        await hub.answer("shop", expected)
+    for call, expected in zip(calls, (hello, b"private", hello, hello), strict=True):
+        await converse(call, await hub.answer("shop", expected), FLIGHT)
+    await expect_closed(await hub.call("shop", hello, port))
     await hub.session("ship")
     await hub.call("ship", hello, port)
     await hub.answer("ship", hello)
 
 
+async def test_a_new_call_evicts_the_oldest_unfinished_handshake(hub: Hub) -> None:
+    await hub.session("shop")
+    established, oldest, newer = [
+        (await hub.call("shop"), await hub.answer("shop")) for _ in range(3)
+    ]
+    await converse(*established, FLIGHT)
+    await hub.call("shop")
+    with pytest.raises(ConnectionResetError):
+        await asyncio.wait_for(oldest[0].read(1), 5)
+    await hub.answer("shop")
+    await converse(*established, 1)
+    await converse(*newer, 1)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "is_accepted"),
+    [
+        pytest.param([], False, id="unknown name"),
+        pytest.param([FLIGHT], False, id="timeout"),
+        pytest.param([FLIGHT, 24], False, id="alert"),
+        pytest.param([99, FLIGHT, 24], False, id="retry and alert"),
+        pytest.param([FLIGHT, 23, 24], True, id="one byte"),
+        pytest.param([137, 30], True, id="resumed"),
+    ],
+)
+async def test_only_an_accepted_caller_can_stay_half_closed(
+    hub: Hub, sizes: list[int], is_accepted: bool
+) -> None:
+    await hub.session("shop")
+    call = await hub.call("shop")
+    carrier = await hub.answer("shop")
+    await converse(call, carrier, *sizes)
+    carrier.send(frame(b""))
+    with pytest.raises(ConnectionError) as end:
+        await call.read(1)
+    assert (end.type is not ConnectionResetError) == is_accepted
+
+
+async def test_a_backlog_does_not_delay_the_newest_call(
+    hub: Hub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    control = await hub.session("shop")
+    for hello in (b"old", b"new"):
+        await hub.call("shop", hello)
+        assert await control.read(1) == protocol.DIAL
+    monkeypatch.setattr(protocol, "ORDERS_MAX", 1)
+    await hub.answer("shop", b"new")
+
+
+def test_handshakes_with_many_sites_keep_no_other_site_out() -> None:
+    budget = CallBudget(CallKind.RELAYED, 64)
+    evicted: list[str] = []
+    with ExitStack() as calls:
+        for site in sorted("abcdefgh" * 64):
+            calls.enter_context(budget.admit(site, partial(evicted.append, site)))
+        evicted.clear()
+        for _ in range(5):
+            calls.enter_context(budget.admit("honest"))
+    assert len(evicted) == 5
+
+
+def test_a_full_site_evicts_neither_its_last_handshake_nor_that_of_a_smaller_site() -> None:
+    budget = CallBudget(CallKind.RELAYED, 21)
+    with ExitStack() as calls:
+        for site in ("small", "full"):
+            calls.enter_context(budget.admit(site, pytest.fail))
+        for _ in range(9):
+            calls.enter_context(budget.admit("full"))
+        with pytest.raises(BudgetSpentError):
+            calls.enter_context(budget.admit("full"))
+
+
 def test_greedy_sites_leave_a_share_and_ended_calls_return_theirs() -> None:
-    budgets = CallBudgets({CallKind.SERVICES: 100})
+    budget = CallBudget(CallKind.SERVICES, 100)
     for _ in range(2):
         admitted = []
         with ExitStack() as calls:
             for site in "abcd" * 100 + "e" * 100:
                 with suppress(BudgetSpentError):
-                    calls.enter_context(budgets.admit(site, CallKind.SERVICES))
+                    calls.enter_context(budget.admit(site))
                     admitted.append(site)
         assert [admitted.count(site) for site in "abcde"] == [20, 20, 20, 20, 10]
 
@@ -227,6 +315,8 @@ async def test_a_check_needs_a_response_and_a_spare_but_takes_none(
         else:
             control.send(protocol.ACK)
     assert await check.read(99) == Banner.READY.encode()
+    with pytest.raises(ConnectionResetError):
+        await check.read(1)
 
 
 @pytest.mark.parametrize("seed", range(3))
