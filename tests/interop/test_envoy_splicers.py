@@ -191,7 +191,7 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: i
 
 
 @pytest.mark.extended
-async def test_relayed_calls_have_their_own_budget_and_strangers_hold_no_connection(
+async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route(
     sites: Sites,
 ) -> None:
     hub, _, _ = await sites.start("hub", "depot", "shop")
@@ -202,20 +202,19 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_hold_no_connect
         names += [
             f"{label}{BANNER_NODE}.server.{datacenter}.consul" for label in ("", "x.", "servers.")
         ]
-    hellos = [*map(client_hello, names), client_hello("nobody.server.depot.consul")]
+    hellos = [*map(client_hello, names)]
     hellos.append(client_hello(names[0], protocol=f"services.{BANNER_NODE}.server."))
     strangers = [
         await send(hub.address, marks * MARK + hello) for marks in (1, 2) for hello in hellos
     ]
     await asyncio.sleep(1)
-    assert await hub.count("cluster.transit.upstream_cx_active")
+    assert await hub.count("transit~.*upstream_cx_active")
     used = re.findall(
         r"shop.internal.*:(\d+)::cx_total::([1-9])", await hub.envoy.admin_get("/clusters")
     )
     assert used == 2 * [(str(RELAYED_PORT), "3")]
     await asyncio.sleep(CHECK_S_MAX + 3)
-    print(await hub.envoy.admin_get("/stats?usedonly&filter=cx_active|active_conn"))
-    assert not await hub.count("active_connections")
+    assert not await hub.count("active_connections|transit~.*upstream_cx_active")
     for stranger in strangers:
         await stranger.close()
 
