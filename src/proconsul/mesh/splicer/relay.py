@@ -108,7 +108,7 @@ class StandIn:
                 await self.stock.wait_until_usable()
                 await _pass_check(call)
                 return
-        if kind is CallKind.SERVICES and VISITOR_HINT.encode() in hello:
+        if kind is not CallKind.SERVERS and VISITOR_HINT.encode() in hello:
             kind = CallKind.VISITORS
         datacenter = self._gateway.datacenter
         try:

@@ -196,6 +196,13 @@ async def test_a_flood_leaves_capacity_for_private_calls_and_other_sites(
     await hub.answer("ship", hello)
 
 
+async def test_relayed_visitors_leave_the_budget_of_other_datacenters_alone(hub: Hub) -> None:
+    await hub.session("shop")
+    for hello in (VISITOR, VISITOR, VISITOR, b"private"):
+        call = await hub.call("shop", hello, RELAYED_PORT)
+        await converse(call, await asyncio.wait_for(hub.answer("shop", hello), 5), FLIGHT)
+
+
 async def test_a_new_call_evicts_the_oldest_unfinished_handshake(hub: Hub) -> None:
     await hub.session("shop")
     established, oldest, newer = [
