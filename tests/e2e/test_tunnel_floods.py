@@ -112,14 +112,15 @@ def _flood(stack: ExitStack, hub: Node, shop: Node, method: str, count: int) -> 
 class Fleet:
     hub: Node
     shop: NatSite
-    """Its service `web` is published, and both other sites call it."""
+    """Its service `web` is published, and the hub and the spoke call it."""
     spoke: NatSite
+    outsider: NatSite
     """Strangers and new sites share its public address."""
     enrolments: int = 0
 
     def connect(self, stack: ExitStack) -> socket.socket:
         gateway = self.hub.shell.address, 8443
-        return stack.enter_context(netns.connect(self.spoke.shell.namespace, gateway, 30))
+        return stack.enter_context(netns.connect(self.outsider.shell.namespace, gateway, 30))
 
     def invite(self) -> str:
         """Returns the command by which a new site enrols."""
@@ -139,7 +140,7 @@ class Fleet:
                 == "hello" * 10
             )
         self.hub.run(f"{WRITE}shop1 -m 20")
-        self.spoke.run(enrolment)
+        self.outsider.run(enrolment)
         time.sleep(REDUNDANT_STALE_S_MAX + 1)  # The next test must not find these connections.
 
 
@@ -147,7 +148,10 @@ class Fleet:
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     directory = tmp_path_factory.mktemp("fleet")
     files = TestAuthority(directory).issue("shop", [HOST])
-    with _many_files(), nat_sites(directory, "shop1", "shop2") as (hub, (shop, spoke)):
+    with (
+        _many_files(),
+        nat_sites(directory, "shop1", "shop2", "outsider") as (hub, (shop, spoke, outsider)),
+    ):
         _add_edge(hub)
         shop.join(hub, "-branch -outbound-only -service web")
         spoke.join(hub, "-branch -outbound-only -service office")
@@ -162,7 +166,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
             hub.run(f"proconsul intention create dc:{caller.datacenter}/office web")
             _add_service(caller, "office -upstream web.shop1:5000")
             caller.until(CALL)
-        yield Fleet(hub, shop, spoke)
+        yield Fleet(hub, shop, spoke, outsider)
 
 
 def test_unread_downloads_take_little_memory(fleet: Fleet) -> None:

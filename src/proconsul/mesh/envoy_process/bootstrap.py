@@ -42,6 +42,7 @@ _TOKEN_VARIABLE_SINCE = (1, 34)
 _LOAD_SHEDDING_SINCE = (1, 27)
 _CONNECTION_MONITOR_SINCE = (1, 30)
 """This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
+VERSION_TIMEOUT_S = 120.0
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
 
@@ -323,12 +324,24 @@ def _wheel_binary() -> str | None:
 
 
 def reported_version(binary: str) -> str:
-    """Returns the version of an Envoy, such as "1.26.4", or "" if it reports none."""
+    """Returns the version of an Envoy, such as "1.26.4", or "" if it reports none.
+
+    Raises `ProconsulError` after a timeout, since a gateway of an unknown version would lack tunnels.
+    """
     try:
         report = subprocess.run(
-            [binary, "--version"], input=b"", capture_output=True, timeout=10, check=False
+            [binary, "--version"],
+            input=b"",
+            capture_output=True,
+            timeout=VERSION_TIMEOUT_S,
+            check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except subprocess.TimeoutExpired as error:
+        raise ProconsulError(
+            f"`{binary} --version` has not ended after {VERSION_TIMEOUT_S:g} s: check the program and"
+            " the machine's load, and try again"
+        ) from error
+    except OSError:
         return ""  # the real start reports its own errors
     found = re.search(rb"version: \w*/(\d+\.\d+\.\d+)", report.stdout)
     return found[1].decode() if found else ""

@@ -17,7 +17,7 @@ from typing_extensions import override
 from proconsul.cli.main import main
 from proconsul.client import ApiCall, ApiResponse, Client, startup_retry
 from proconsul.mesh.envoy_process import launcher
-from proconsul.mesh.envoy_process.bootstrap import envoy_argv, find_envoy
+from proconsul.mesh.envoy_process.bootstrap import envoy_argv, find_envoy, reported_version
 from proconsul.mesh.envoy_process.gateway_addresses import AddressFlag, parse_address
 from proconsul.util.errors import ProconsulError
 from tests.support.certs import TestAuthority
@@ -532,3 +532,14 @@ def test_https_implies_tls_for_grpc_only_if_the_agent_says_so(
     flags = ("-proxy-id=p", "-http-addr=https://127.0.0.1:1", "-grpc-addr=127.0.0.1:8502")
     cluster, _to_admin = bootstrap_of(capsys, *flags)["static_resources"]["clusters"]
     assert ("transport_socket" in cluster) is has_tls
+
+
+def test_a_slow_envoy_is_not_taken_for_one_without_a_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.mesh.envoy_process.bootstrap.VERSION_TIMEOUT_S", 0.01)
+    binary = tmp_path / "envoy"
+    binary.write_text("#!/bin/sh\nexec sleep 60\n")
+    binary.chmod(0o755)
+    with pytest.raises(ProconsulError, match="--version` has not ended"):
+        reported_version(str(binary))
