@@ -91,6 +91,11 @@ def _gateway_mib(hub: Node) -> int:
     return sum(map(int, sizes.split())) >> 10
 
 
+def _queued_mib(hub: Node) -> int:
+    """Returns the data that the relay's kernel holds for its TCP connections."""
+    return int(hub.run("ss -Htn | awk '{sum += $2 + $3} END {print int(sum / 1048576)}'"))
+
+
 def _open_requests(shop: Node) -> int:
     return int(shop.run("ss -Htn state established sport 8080 | wc -l"))
 
@@ -176,8 +181,12 @@ def test_unread_downloads_take_little_memory(fleet: Fleet) -> None:
         time.sleep(10)
         fleet.expect_service(fleet.invite())
         grown_mib = _gateway_mib(fleet.hub) - before_mib
-    print(f"[measured] 60 unread downloads take {grown_mib} MiB of the relay's gateway")
+        queued_mib = _queued_mib(fleet.hub)
+    print(
+        f"[measured] 60 unread downloads take {grown_mib} MiB in the gateway, {queued_mib} in the kernel"
+    )
     assert grown_mib < 80
+    assert queued_mib < 250
 
 
 @pytest.mark.parametrize("request_start", [b"", b"\x82"], ids=["idle", "unfinished"])

@@ -26,7 +26,7 @@ from proconsul.domain.federation.gateway_banner import (
     banner_node_at,
 )
 from proconsul.domain.federation.server_names import LOCAL_PROTOCOLS
-from proconsul.mesh.envoy import clusters, link_checks, listeners, relays
+from proconsul.mesh.envoy import clusters, link_checks, listeners, relays, tunnels
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.leases import Leases, lease_name, set_leases
@@ -205,7 +205,7 @@ def route_listeners(
     if banner is not None:
         chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
     # Other options would replace the listener of a gateway that release 0.2.0 has started, and cut its calls.
-    options = clusters.wan_options() if has_splicer else ()
+    options = [*clusters.wan_options(), tunnels.short_send_queue()] if has_splicer else ()
     return listeners.gateway_listeners(binds, "mesh_gateway", chains, options)
 
 

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.base_pb2 import TransportSocket
+from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import SdsSecretConfig, Secret
 from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
     DownstreamTlsContext,
@@ -21,7 +22,7 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
-from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.clusters import IPPROTO_TCP, duration
 from proconsul.mesh.envoy.leases import Leases, lease_name
 from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, digest_of, pack
 from proconsul.util.printable import plain_name
@@ -38,6 +39,7 @@ SECRET_WAIT_S = 2.0
 """A gateway starts without its certificate after this time, since it may need its routes to get one."""
 QUEUED_BYTES_MAX = 64 * 1024
 """Envoy's buffer towards the splicer, and for a legacy tunnel. A stalled call fills it."""
+_TCP_NOTSENT_LOWAT = 25
 _FIRST_ADDRESS = IPv4Address("127.128.0.0")
 BLOCK_ADDRESSES = 64
 _BLOCKS = (1 << 23) // BLOCK_ADDRESSES - 1
@@ -124,6 +126,14 @@ def _slots(names: Iterable[str], count: int, salt: str) -> dict[str, int]:
             slot = (slot + 1) % count
         taken[slot] = name
     return {name: slot for slot, name in taken.items()}
+
+
+def short_send_queue() -> SocketOption:
+    """Returns a limit for unsent data, of which Linux would keep 4 MiB for each stalled call.
+
+    Unlike a small buffer, it does not limit the data in flight.
+    """
+    return SocketOption(level=IPPROTO_TCP, name=_TCP_NOTSENT_LOWAT, int_value=2 * QUEUED_BYTES_MAX)
 
 
 def splicer_cluster(name: str, path: str) -> Cluster:

@@ -27,7 +27,7 @@ from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
-from proconsul.mesh.envoy.tunnels import TunnelledGateway
+from proconsul.mesh.envoy.tunnels import TunnelledGateway, short_send_queue
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
 from proconsul.mesh.splicer_plan import SplicerPlan
 from proconsul.rpc import methods
@@ -120,6 +120,7 @@ async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of
     sites = {row.path: row for row in SplicerPlan.decode(bytes.fromhex(payload)).sites}
     assert len({row.host for row in sites.values()}) == 2
     listener = Listener.FromString(seen[-1].of_type(LISTENER)["default:0.0.0.0:8443"].body)
+    assert short_send_queue() in listener.socket_options
     for chain in (row for row in listener.filter_chains if row.name.startswith("spare-")):
         proxy = TcpProxy.FromString(chain.filters[-1].typed_config.value)
         (member,) = clusters[proxy.cluster].load_assignment.endpoints[0].lb_endpoints
