@@ -92,8 +92,8 @@ def _gateway_mib(hub: Node) -> int:
 
 
 def _queued_mib(hub: Node) -> int:
-    """Returns the data that the relay's kernel holds for its TCP connections."""
-    return int(hub.run("ss -Htn | awk '{sum += $2 + $3} END {print int(sum / 1048576)}'"))
+    """Returns the data in the send queues of the hub. The receive queues depend on the speed of the link."""
+    return int(hub.run("ss -Htn | awk '{sum += $3} END {print int(sum / 1048576)}'"))
 
 
 def _open_requests(shop: Node) -> int:
@@ -183,10 +183,10 @@ def test_unread_downloads_take_little_memory(fleet: Fleet) -> None:
         grown_mib = _gateway_mib(fleet.hub) - before_mib
         queued_mib = _queued_mib(fleet.hub)
     print(
-        f"[measured] 60 unread downloads take {grown_mib} MiB in the gateway, {queued_mib} in the kernel"
+        f"[measured] 60 unread downloads take {grown_mib} MiB in the gateway, {queued_mib} in send queues"
     )
     assert grown_mib < 80
-    assert queued_mib < 250
+    assert queued_mib < 80
 
 
 @pytest.mark.parametrize("request_start", [b"", b"\x82"], ids=["idle", "unfinished"])
