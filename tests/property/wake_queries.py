@@ -25,6 +25,7 @@ BLOCKING = [
     for method in METHODS.values()
     if method.is_read
     and QueryMeta in getattr(method.response, "__mro__", ())
+    and method is not methods.INTERNAL_LINKS  # It reports connections, and not the store.
     and method not in NEVER_BLOCK | ONLY_FOR_BRANCHES
 ]
 

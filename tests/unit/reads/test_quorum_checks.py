@@ -39,7 +39,13 @@ from tests.support.waiting import until
 
 Get = Callable[[str], Awaitable[int]]
 
-UNVERIFIED = {"ACL.PolicyResolve", "ACL.RoleResolve", "ACL.GetPolicy", "Subscription.Poll"}
+UNVERIFIED = {
+    "ACL.PolicyResolve",
+    "ACL.RoleResolve",
+    "ACL.GetPolicy",
+    "Internal.Links",
+    "Subscription.Poll",
+}
 """Only agents call these, and never with the mode `consistent`."""
 READS = [
     name
