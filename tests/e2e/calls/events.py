@@ -147,6 +147,9 @@ def _deny_another(trial: Trial) -> None:
         denied = {"Name": "intruder", "Action": "deny"}
         _write_intentions(trial.deployment, ALL_SERVICES, [*everybody, denied])
         trial.linger()
+    # The next event must not open connections under the wildcard, since no denial would end them.
+    trial.deployment.restore_entries()
+    trial.linger()
 
 
 def _revoke(paths: Sequence[str], trial: Trial) -> None:

@@ -195,7 +195,7 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     if access.gateway_datacenter:
         return encode(allowed), [*guards, *_gateway_guards(access)]
     for datacenter, part in {"": access, **access.datacenters}.items():
-        for hint, names in _sources_by_hint(part).items():
+        for hint, names in sources_by_hint(part).items():
             if datacenter and any(map(access.admits, names)):
                 continue  # The chain for all datacenters serves them.
             own = part.only(names)
@@ -215,8 +215,11 @@ def _gateway_guards(access: ServiceAccess) -> Iterator[_Guard]:
         yield _Guard((forwarding.gateway_hint(peer),), (), check, peer=peer)
 
 
-def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
-    """Returns nothing if unnamed sources may call, because any of them may share a hint with a named one."""
+def sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
+    """Returns the callers that get filter chains of their own, by their ALPN names.
+
+    There are none if unnamed sources may call, because any of them may share a hint with a named one.
+    """
     sources: dict[str, list[str]] = {}
     for name in () if access.others else sorted(access.sources):
         if allows_something(access.sources[name]):

@@ -8,8 +8,8 @@ from __future__ import annotations
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.mesh.envoy.inbound import sources_by_hint
 from proconsul.mesh.envoy.pools import KeptPool
 from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.upstreams import UpstreamTarget
@@ -22,10 +22,17 @@ SETTLING_S = 20.0
 """Connections age quickly for this long after a change, since a gateway may learn of it later than we do."""
 
 
-async def jwt_providers(query: ProxyQuery, service: str) -> tuple[JWTProviderConfigEntry, ...]:
-    """Returns the providers of a service's intentions, whose changes apply only to new connections."""
+async def chain_version(query: ProxyQuery, service: str, default_allows: bool) -> str:
+    """Returns a digest of the parts of a service's intentions that apply only to new connections.
+
+    These are the JWT providers, and the callers with filter chains of their own. On a connection to the
+    shared chain, a later stream would outlast its caller's denial (ADR 49).
+    """
     query.make_optional()
-    return tuple((await fetch.access(query, service, False)).providers)
+    access = await fetch.access(query, service, default_allows)
+    parts = access, access.datacenters.get(query.datacenter, access)
+    facts = access.providers, list(map(sources_by_hint, parts))
+    return digest_of(msgpack.encode(facts, order="sorted"), 8)
 
 
 class Pools:
@@ -48,9 +55,11 @@ class Pools:
             return target
         if found.may_run_consul:
             return target
-        if (providers := self._inputs.get(jwt_providers, found.service)) is None:
+        # We do not know the default policy of the other site.
+        chains = [self._inputs.get(chain_version, found.service, each) for each in (False, True)]
+        if None in chains:
             return target
-        admission = target.branch_roots or self._roots_pem, providers
+        admission = target.branch_roots or self._roots_pem, chains
         if not target.is_behind_gateways:
             version = self._settled_version(target, admission)
             return replace(target, pool=KeptPool(version)) if version else target

@@ -83,6 +83,17 @@ def jwt_required() -> Change:
     )
 
 
+def allowed(*sources: str) -> Change:
+    actions = {"*": "deny"} | dict.fromkeys(sources, "allow")
+    matches = [
+        Intention(
+            source_namespace="default", source_name=name, destination_name="db", action=action
+        )
+        for name, action in reversed(actions.items())
+    ]
+    return methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[matches])
+
+
 def tls_restricted() -> Change:
     entry = from_map({"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}})
     return f"{methods.CONFIG_ENTRY_GET} mesh", ConfigEntryResponse(entry=entry)
@@ -153,6 +164,8 @@ async def test_each_change_renews_the_pool_until_the_gateways_know_it_too() -> N
             routes(dc2=rows(21), relay=rows(31)),
             (methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=rows(11))),
             new_root(),
+            allowed("web"),  # Its connections have to leave the chain that all callers share.
+            allowed("*"),
             jwt_required(),
         ):
             before = cluster(seen[-1])
