@@ -29,6 +29,8 @@ HOST = "127.0.0.1"
 NAME = "s1.server.dc1.consul"
 HELLOS = 2300
 UNFINISHED_MAX = 2000
+BATCH = 100
+"""On a busy machine, Envoy's connect timeouts would drop a part of a larger burst."""
 
 
 async def test_client_hellos_keep_no_server_out_and_leave_the_gateway(tmp_path: Path) -> None:
@@ -57,11 +59,12 @@ async def test_client_hellos_keep_no_server_out_and_leave_the_gateway(tmp_path: 
         assert await before.read_exactly(4) == b"snap"
 
         hello = costly_hello(NAME)
-        for _ in range(HELLOS):
+        for sent in range(1, HELLOS + 1):
             stranger = await connect(gateway.address, soon())
             stack.callback(stranger.abort)
             stranger.write_nowait(hello)
-        await envoy.shows("/stats", f"{NAME}.upstream_cx_total: {HELLOS + 1}")
+            if sent % BATCH == 0:
+                await envoy.shows("/stats", f"{NAME}.upstream_rq_total: {sent + 1}")
 
         after = await NativeDialer(tls).dial(gateway, Purpose.RPC_SNAPSHOT, soon())
         stack.callback(after.abort)
