@@ -158,6 +158,7 @@ nav:
           - Security policy: security-policy.md
   - Explanation:
       - Overview: overview.md
+      - "Sites: trust, route and availability": explanation/sites.md
       - Security model: explanation/security-model.md
       - Simulated federations: explanation/simulation.md
       - What events cost calls: explanation/calls.md

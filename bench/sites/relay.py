@@ -126,7 +126,7 @@ def _add_datacenters(primary: Node, names: Sequence[str], address: str) -> None:
     primary.until(f"{GET}/internal/federation-state/dc1", "mesh-gateway")
     with netns.entered(primary.shell.namespace):
         asyncio.run(_write_states(primary.shell.address, identity, token, names, address))
-    primary.run(f"proconsul federation relays {' '.join(f'-spoke {name}' for name in names)}")
+    primary.run(f"proconsul federation site -spoke {' '.join(names)}")
 
 
 async def _write_states(

@@ -8,9 +8,10 @@ import textwrap
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACED_FLAGS
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, NAMESPACED_FLAGS
 from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, load_command, summary
+from proconsul.cli.tasks import TASKS
 from proconsul.cli.unsupported import _REASONS as UNSUPPORTED
 from proconsul.config.goflags import Flag
 from proconsul.util.goduration import format_duration
@@ -50,8 +51,10 @@ def _command(name: str) -> Iterator[str]:
     command = load_command(name)
     description = command.description.strip("\n")
     yield from _usage(f"{command.usage_lines(name)}\n\n{description}")
-    yield _flags(flag for flag in command.flags if flag not in NAMESPACED_FLAGS)
-    shared = [flag for flag in NAMESPACED_FLAGS if flag in command.flags]
+    yield _flags(
+        flag for flag in command.listed_flags if flag not in (*NAMESPACED_FLAGS, JSON_FLAG)
+    )
+    shared = [flag for flag in (*NAMESPACED_FLAGS, JSON_FLAG) if flag in command.flags]
     names = [f"`-{flag.name}`" for flag in shared]
     if tuple(shared[: len(CLIENT_FLAGS)]) == CLIENT_FLAGS:
         names[: len(CLIENT_FLAGS)] = ["those of the connection"]
@@ -63,12 +66,15 @@ def render() -> Iterator[str]:
     """Yields the blocks of the page."""
     by_word = groupby(sorted(COMMANDS), key=lambda name: name.split()[0])
     groups = {word: list(names) for word, names in by_word}
-    yield _index(groups)
+    for title, entries in TASKS.items():
+        yield _index(entries, title)
     yield "## Common flags"
     yield "These flags set up the connection to the agent:"
     yield _flags(CLIENT_FLAGS)
     yield "These choose the servers that answer:"
     yield _flags(flag for flag in NAMESPACED_FLAGS if flag not in CLIENT_FLAGS)
+    yield "Every command that Consul lacks has this flag, and also accepts its flags after its arguments:"
+    yield _flags([JSON_FLAG])
     for word, names in groups.items():
         yield f"## {word}"
         yield _index(names) if word in GROUPS else ""
@@ -81,6 +87,6 @@ def render() -> Iterator[str]:
     )
 
 
-def _index(names: Iterable[str]) -> str:
+def _index(names: Iterable[str], title: str = "Command") -> str:
     rows = ((f"[`{name}`]({md.anchor(name)})", summary(name)) for name in names)
-    return md.table(("Command", "Purpose"), rows)
+    return md.table((title, "Purpose"), rows)

@@ -157,7 +157,7 @@ def counter(world: World, host: Host, name: str, labels: Mapping[str, str] | Non
 
 
 def federation_status(world: World, host: Host) -> dict[str, Any]:
-    """As the command `federation status -json` gets it."""
+    """As the command `federation status -format json` gets it."""
     report: dict[str, Any] = world.api(host, WAIT_TIMEOUT_S).get("/v1/internal/federation-status")
     return report
 
@@ -180,8 +180,8 @@ def status_shows(world: World, host: Host, code: int, *phrases: str) -> None:
 
 
 def failing_row(world: World, host: Host, datacenter: str) -> dict[str, Any]:
-    """Returns a row of `federation status -json`. Raises Missing unless it reports a failure."""
-    code, text = status_command(world, host, "-json")
+    """Returns a row of `federation status -format json`. Raises Missing unless it reports a failure."""
+    code, text = status_command(world, host, "-format=json")
     if code != 1 or not text.startswith("{"):
         raise Missing(f"exit status {code}: {text[:300]}")
     return status_row(json.loads(text), datacenter)

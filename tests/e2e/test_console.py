@@ -719,7 +719,7 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
         expect(console.page.locator(".figures .bad").last).to_have_text("Gateways1 of 3 failing")
         console.visit("servers?dc=singapore")
         expect(console.page.get_by_role("alert")).to_contain_text(["singapore does not answer"])
-        console.shows("proconsul federation test frankfurt singapore")
+        console.shows("proconsul mesh why dc:frankfurt dc:singapore")
         expect(console.page.locator(".notice")).to_have_count(1)
         console.follow("See the cause")
         console.follow("When did it begin?")

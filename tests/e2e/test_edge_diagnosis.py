@@ -85,7 +85,7 @@ def test_the_command_follows_a_working_url_to_the_service(edge: EdgeSite) -> Non
     url = f"http://shop.test:{HTTP_PORT}/cart/a%2Fb//c"
     edge.wait_for(200, edge.wait_for(308, url).headers["Location"])
     status, text = command(
-        edge.mesh.world, edge.host, "mesh", "why", f"-token={READER}", url, "-json"
+        edge.mesh.world, edge.host, "mesh", "why", f"-token={READER}", url, "-format=json"
     )
     assert status == 0, text
     path, dns = json.loads(text)["Paths"]

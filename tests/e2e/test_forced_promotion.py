@@ -56,7 +56,9 @@ def test_the_former_primary_is_fenced_and_reports_what_it_accepted(worlds: World
         listed = settles(lambda: federation("conflicts", "-datacenter=dc1"))
         assert "unreplicated" in listed
         assert lost["SecretID"] not in listed
-        (conflict,) = json.loads(federation("conflicts", "-datacenter=dc1", "-json", "-discard"))
+        (conflict,) = json.loads(
+            federation("conflicts", "-datacenter=dc1", "-format=json", "-discard")
+        )
         restored = json.loads(world.api(old).put("/v1/acl/token", conflict["Row"]))
         assert restored["SecretID"] == lost["SecretID"]
         assert "no conflicts" in federation("conflicts", "-datacenter=dc1")

@@ -71,7 +71,7 @@ def test_invitations_through_the_life_of_a_federation(worlds: Worlds) -> None:
         assert "enrolled by dc1" in _join(world, first, "u1")
         assert "belongs to a gateway" in _join(world, local, "dc2-g1")
         assert "enrolled by dc1" in _join(world, local, "web")
-        listed = json.loads(federation("invitations", "-json"))
+        listed = json.loads(federation("invitations", "-format=json"))
         assert [(row["Status"], row["Nodes"]) for row in listed] == [
             ("open", ["u1"]),
             ("used", ["web"]),

@@ -175,7 +175,7 @@ def test_mesh_top_is_within_a_tenth_of_a_steady_load(shop: Shop) -> None:
         reads = reads_of(shop.web)
         time.sleep(21)  # the leader forgets the samples of earlier tests
         assert reads_of(shop.web) == reads
-        report = json.loads(shop.run("mesh", "top", "-service=api", "-json")[1])
+        report = json.loads(shop.run("mesh", "top", "-service=api", "-format=json")[1])
         since = time.monotonic() - report["WindowSeconds"]
         recent = [row for row in responses if row[0] >= since]
         table = shop.run("mesh", "top")[1]

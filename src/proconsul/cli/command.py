@@ -9,20 +9,41 @@ from __future__ import annotations
 import sys
 import textwrap
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, NamedTuple, TextIO
 
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
-from proconsul.util.command_errors import CommandError, error_prefix, file_errors
+from proconsul.config.goflags import Flag, Parsed, bool_flag, parse, string_flag
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 from proconsul.util.printable import escape_controls
 
 if TYPE_CHECKING:
     from proconsul.client import Client
 
+_gives_json: ContextVar[bool] = ContextVar("gives_json", default=False)
+"""True while standard output is reserved for the JSON document of a command with `JSON_FLAG`."""
+
+
+def text_stream() -> TextIO:
+    """Returns the stream for text that people read: standard output, unless that is reserved for JSON."""
+    return sys.stderr if _gives_json.get() else sys.stdout
+
 
 def out(text: str = "") -> None:
-    """Prints a line on standard output. Control characters are escaped, since servers choose much of it."""
-    sys.stdout.write(escape_controls(text + "\n"))
-    sys.stdout.flush()
+    """Prints a line on `text_stream`. Control characters are escaped, since servers choose much of it."""
+    stream = text_stream()
+    stream.write(escape_controls(text + "\n"))
+    stream.flush()
+
+
+def out_result(parsed: Parsed, document: object, text: str = "") -> None:
+    """Prints the result of a command with `JSON_FLAG`: the document if JSON is wanted, or else the text."""
+    if wants_json(parsed):
+        import json
+
+        sys.stdout.write(json.dumps(document, indent=4) + "\n")
+        sys.stdout.flush()
+    elif text:
+        out(text)
 
 
 def out_bytes(data: bytes) -> None:
@@ -51,11 +72,31 @@ class Command(NamedTuple):
     failed: int = 1
     """The exit status after an error."""
 
+    @property
+    def listed_flags(self) -> list[Flag]:
+        """The flags without their old spellings."""
+        return [flag for flag in self.flags if flag.is_listed]
+
+    def execute(self, args: Sequence[str]) -> int:
+        """Parses the arguments, and returns the exit status. Raises `FlagError`, `CommandError`."""
+        if JSON_FLAG not in self.flags:
+            return self.run(parse(self.flags, args)) or 0
+        parsed = parse([*self.flags, _OLD_JSON_FLAG], args, anywhere=True)
+        if parsed.given.pop(_OLD_JSON_FLAG.name, False):
+            parsed.given["format"] = "json"
+        if parsed["format"] not in {"pretty", "json"}:
+            raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
+        previous = _gives_json.set(wants_json(parsed))
+        try:
+            return self.run(parsed) or 0
+        finally:
+            _gives_json.reset(previous)
+
     def help(self, name: str) -> str:
         """Returns the text that -h prints."""
         has_api = any(f in API_FLAGS for f in self.flags)
         api = [f for f in self.flags if has_api and f.name in _HTTP_NAMES]
-        own = [f for f in self.flags if f not in api]
+        own = [f for f in self.listed_flags if f not in api]
         parts = [self.usage_lines(name), self.description.strip("\n")]
         for title, flags in (("HTTP API Options", api), ("Command Options", own)):
             if flags:
@@ -207,10 +248,18 @@ def load_file(path: str) -> str:
 
 
 FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
+"""For the commands that Consul has, too."""
+JSON_FLAG = string_flag(
+    "format",
+    "pretty or json. With json, standard output is one JSON document, and messages go to standard error.",
+    "pretty",
+)
+"""For all commands that Consul lacks. They call `out_result`, and their flags may follow their arguments."""
+_OLD_JSON_FLAG = bool_flag("json", "Like -format json.")._replace(is_listed=False)
 
 
 def wants_json(parsed: Parsed) -> bool:
-    """Returns True if `FORMAT_FLAG` asks for JSON. Raises CommandError."""
+    """Returns True if -format asks for JSON. Raises CommandError."""
     if parsed["format"] not in {"pretty", "json"}:
         raise CommandError(f"Unknown format: {parsed['format']}")
     return bool(parsed["format"] == "json")

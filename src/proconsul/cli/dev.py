@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 
-from proconsul.cli.command import command
+from proconsul.cli.command import JSON_FLAG, command, out_result, text_stream
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.dev import netns
 from proconsul.dev.demo import Demo
@@ -38,6 +38,7 @@ from proconsul.util.errors import ProconsulError
     string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
     string_flag("consul-binary", "Run this Consul 1.8 as the agents, for comparison."),
     string_flag("log-level", "Log level of the agents.", "DEBUG"),
+    JSON_FLAG,
 )
 def run(parsed: Parsed) -> int:
     """Runs federated datacenters on this machine, whose servers reach each other only
@@ -62,10 +63,13 @@ def run(parsed: Parsed) -> int:
 def _run_demo(parsed: Parsed) -> int:
     network, note = _choose_network(parsed)
     with _signals_end_it():
-        demo = Demo(_plan_world(parsed, network), _say)
+        world = _plan_world(parsed, network)
+        demo = Demo(world, _say)
         try:
             _say(f"network: {network.kind}{f' ({note})' if note else ''}")
-            if not demo.prove():
+            is_proved = demo.prove()
+            out_result(parsed, {"Proved": is_proved, "Directory": str(world.directory)})
+            if not is_proved:
                 return 1
             if not parsed["once"]:
                 demo.keep_running(_own_command())
@@ -120,13 +124,14 @@ def _own_command() -> str:
 
 
 def _say(text: str) -> None:
+    stream = text_stream()
     try:
-        sys.stdout.write(text + "\n")
-        sys.stdout.flush()
+        stream.write(text + "\n")
+        stream.flush()
     except OSError:
         # The reader has closed the pipe (`| head`), or the disk is full. This ends like an interruption
         with open(os.devnull, "w", encoding="utf-8") as nowhere:
-            os.dup2(nowhere.fileno(), sys.stdout.fileno())
+            os.dup2(nowhere.fileno(), stream.fileno())
         raise KeyboardInterrupt from None
 
 

@@ -76,10 +76,12 @@ GROUPS: dict[str, str] = {
 
       $ proconsul connect ca get-config > ca.json
       $ proconsul connect ca set-config -config-file ca.json""",
-    "federation": """Look at the federation of datacenters
-  Shows whether the other datacenters can be reached, and if not, why.
+    "federation": """Invite, inspect and remove datacenters
+  Manages the datacenters of the federation, and shows whether they can be reached.
 
-      $ proconsul federation status""",
+      $ proconsul federation status
+      $ proconsul federation invite -branch shop7
+      $ proconsul federation site""",
     "intention": """Interact with the intentions of the service mesh
   Manages which services may connect to which.
 

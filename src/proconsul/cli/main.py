@@ -15,8 +15,9 @@ from importlib import import_module
 
 from proconsul.cli.command import Command, err, out
 from proconsul.cli.groups import GROUPS
+from proconsul.cli.tasks import TASKS, task_of
 from proconsul.cli.unsupported import run_unsupported
-from proconsul.config.goflags import FlagError, parse
+from proconsul.config.goflags import FlagError
 from proconsul.util.command_errors import CommandError, UsageError
 
 COMMANDS: dict[str, tuple[str, str]] = {
@@ -89,14 +90,13 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "federation invitations": (".enrolment.invitations:list_all", "Lists the invitations"),
     "federation invite": (".enrolment.invitations:invite", "Invites machines to a datacenter"),
     "federation revoke": (".enrolment.invitations:revoke", "Revokes an invitation"),
-    "federation matrix": (".federation.matrix:matrix", "Shows which datacenter reaches which"),
     "federation promote": (".federation.promote:promote", "Makes a datacenter the primary"),
-    "federation relays": (".federation.relays:relays", "Shows or sets the relays and spokes"),
+    "federation relays": (".federation.relays:relays", "Shows or sets the relays"),
     "federation remove": (".federation.remove:remove", "Removes a datacenter"),
-    "federation test": (".federation.matrix:test", "Tests one path hop by hop"),
+    "federation site": (".federation.site:site", "Shows or sets the properties of sites"),
     "federation status": (
         ".federation.status:show",
-        "Shows the way to each datacenter, or where it fails",
+        "Shows all datacenters, and what to do about problems",
     ),
     "federation what-if": (".federation.what_if:predict", "Predicts the effects of a loss"),
     "event": (".agent.event:run", "Fire a new event"),
@@ -218,7 +218,6 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "tls ca rotate": (".enrolment.agent_ca:rotate", "Replace the managed CA in all datacenters"),
     "tls ca status": (".enrolment.agent_ca:show_status", "Show the managed CA and its rotation"),
     "tls cert create": (".enrolment.tls:cert_create", "Create a new certificate"),
-    "tls cert revoke": (".enrolment.machines:revoke_certificate", "Revoke an enrolled machine"),
     "troubleshoot ports": (".mesh.troubleshoot:probe_ports", "Tests the TCP ports of a host"),
     "troubleshoot proxy": (".mesh.troubleshoot:proxy", "Checks one upstream of an Envoy"),
     "troubleshoot upstreams": (
@@ -230,6 +229,13 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "version": (".agent.version:run", "Prints the version"),
 }
 """For each command, its module and attribute, and a description in one line."""
+
+OLD_COMMANDS: dict[str, tuple[str, str]] = {
+    "federation matrix": (".federation.matrix:old_matrix", "federation status -matrix"),
+    "federation test": (".mesh.why:old_path_test", "mesh why"),
+    "tls cert revoke": (".enrolment.machines:revoke_certificate", "machines revoke"),
+}
+"""Commands that work but are not listed, with their module and attribute, and their new spelling."""
 
 _HELP = frozenset({"-h", "-help", "--help"})
 _VERSION = frozenset({"-v", "-version", "--version"})
@@ -268,7 +274,7 @@ def _dispatch(args: list[str]) -> int:
         return status
     for words in (3, 2, 1):
         name = " ".join(args[:words])
-        if len(args) >= words and name in COMMANDS:
+        if len(args) >= words and (name in COMMANDS or name in OLD_COMMANDS):
             return _run(name, args[words:])
         if len(args) >= words and name in GROUPS:
             asked = any(a in _HELP for a in args[words:])
@@ -281,8 +287,8 @@ def _dispatch(args: list[str]) -> int:
 
 
 def load_command(name: str) -> Command:
-    """Imports the command that has this key in `COMMANDS`."""
-    module_name, _, attribute = COMMANDS[name][0].partition(":")
+    """Imports the command that has this key in `COMMANDS` or `OLD_COMMANDS`."""
+    module_name, _, attribute = (COMMANDS | OLD_COMMANDS)[name][0].partition(":")
     target = getattr(import_module(module_name, "proconsul.cli"), attribute)
     command: Command = target if isinstance(target, Command) else target()
     return command
@@ -291,10 +297,12 @@ def load_command(name: str) -> Command:
 def _run(name: str, args: list[str]) -> int:
     command = load_command(name)
     if any(a in _HELP for a in _before_terminator(args)):
+        if name in OLD_COMMANDS:
+            out(f"This is the old spelling of `proconsul {OLD_COMMANDS[name][1]}`.\n")
         out(command.help(name))
         return 0
     try:
-        return command.run(parse(command.flags, args)) or 0
+        return command.execute(args)
     except (FlagError, UsageError) as error:
         err(f"{command.usage_lines(name)}\n{error}")
     except CommandError as error:
@@ -312,7 +320,7 @@ def _completions(line: str) -> list[str]:
         if len(typed) < len(words) and words[: len(typed)] == typed:
             candidates.add(words[len(typed)])
         elif prefix.startswith("-") and typed[: len(words)] == words:
-            candidates.update(f"-{flag.name}" for flag in load_command(name).flags)
+            candidates.update(f"-{flag.name}" for flag in load_command(name).listed_flags)
     return sorted(word for word in candidates if word.startswith(prefix))
 
 
@@ -326,22 +334,29 @@ def summary(name: str) -> str:
 
 
 def _overview(group: str) -> str:
-    prefix = group + " " if group else ""
-    depth = len(prefix.split())
-    rows = {
-        name.split()[depth]: summary(name)
-        for name in sorted([*GROUPS, *COMMANDS])
-        if name.startswith(prefix) and len(name.split()) == depth + 1
-    }
-    width = max(map(len, rows))
-    lines = [f"    {name.ljust(width)}    {text}" for name, text in rows.items()]
     if group:
         _, _, description = GROUPS[group].partition("\n")
-        usage = f"Usage: proconsul {group} <subcommand> [options] [args]"
-        head = f"{usage}\n\n{description}\n\nSubcommands:"
+        head = f"Usage: proconsul {group} <subcommand> [options] [args]\n\n{description}"
+        sections = _subcommands(group)
     else:
-        head = "Usage: proconsul [--version] [--help] <command> [<args>]\n\nAvailable commands are:"
-    return "\n".join([head, *lines, ""])
+        head = "Usage: proconsul [--version] [--help] <command> [<args>]"
+        sections = {title: list(names) for title, names in TASKS.items()}
+    width = max(len(name) for names in sections.values() for name in names)
+    lines = [head]
+    for title, names in sections.items():
+        lines.append(f"\n{title}:")
+        lines += (
+            f"    {name.ljust(width)[len(group) :].lstrip()}    {summary(name)}" for name in names
+        )
+    return "\n".join([*lines, ""])
+
+
+def _subcommands(group: str) -> dict[str, list[str]]:
+    """Returns the full names of the group's commands and groups, by task if there are several tasks."""
+    names = sorted(name for name in (*GROUPS, *COMMANDS) if name.rpartition(" ")[0] == group)
+    by_task = {title: [name for name in names if task_of(name) == title] for title in TASKS}
+    sections = {title: members for title, members in by_task.items() if members}
+    return sections if len(sections) > 1 else {"Subcommands": names}
 
 
 if __name__ == "__main__":

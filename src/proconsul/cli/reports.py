@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from proconsul.cli.command import columnize
-from proconsul.config.goflags import Parsed, parse
+from proconsul.config.goflags import Parsed
 from proconsul.domain.base import prepared
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import some_names
@@ -27,7 +27,7 @@ LINE_CHARS = 100
 def decode_report(document: object, kind: type[T]) -> T:
     """Returns parsed JSON as the struct from which the agent made it. Raises `CommandError`.
 
-    For -json, print the document itself, which also has the fields of a newer agent.
+    For -format json, print the document itself, which also has the fields of a newer agent.
     """
     problem = "the agent's report cannot be read, so use the agent's version of proconsul"
     with error_prefix(problem, msgspec.ValidationError):
@@ -35,23 +35,10 @@ def decode_report(document: object, kind: type[T]) -> T:
 
 
 def only_argument(parsed: Parsed, what: str) -> str:
-    """Returns the only argument, and adds the options that follow it to `parsed`."""
-    trailing = parse(parsed.flags, parsed.args[1:])
-    if not parsed.args or trailing.args:
+    """Returns the only argument. Raises `UsageError`."""
+    if len(parsed.args) != 1:
         raise UsageError(f"Name exactly one {what}")
-    if trailing.given.keys() & parsed.given.keys():
-        raise UsageError(f"Put the options either before or after the {what}")
-    parsed.given.update(trailing.given)
     return parsed.args[0]
-
-
-def two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
-    """Returns source and destination, and adds the flags after them to `parsed`. Raises `UsageError`."""
-    trailing = parse(parsed.flags, parsed.args[2:])
-    parsed.given.update(trailing.given)
-    if len(parsed.args) < 2 or trailing.args:
-        raise UsageError(f"Name two {noun}: the source and the destination")
-    return parsed.args[0], parsed.args[1]
 
 
 def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:

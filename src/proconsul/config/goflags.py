@@ -54,6 +54,8 @@ class Flag(NamedTuple):
     value_name: str = "value"
     dest: str = ""
     """The name for the value, if it differs from the flag's."""
+    is_listed: bool = True
+    """False for an old spelling, which works but appears in no help."""
 
     @property
     def is_bool(self) -> bool:
@@ -104,8 +106,8 @@ class Parsed:
         return self.given[name] if name in self.given else self._defaults[name]
 
 
-def parse(flags: Sequence[Flag], argv: Sequence[str]) -> Parsed:
-    """Parses `argv`. Raises FlagError with Go's text."""
+def parse(flags: Sequence[Flag], argv: Sequence[str], *, anywhere: bool = False) -> Parsed:
+    """Parses `argv`. With `anywhere`, flags may also follow arguments. Raises FlagError with Go's text."""
     by_name = {f.name: f for f in flags}
     parsed = Parsed(flags)
     parsed.argv = tuple(argv)
@@ -113,7 +115,10 @@ def parse(flags: Sequence[Flag], argv: Sequence[str]) -> Parsed:
     while rest:
         token = rest[0]
         if len(token) < 2 or token[0] != "-":
-            break
+            if not anywhere:
+                break
+            parsed.args.append(rest.pop(0))
+            continue
         rest.pop(0)
         if token == "--":
             break
@@ -123,7 +128,8 @@ def parse(flags: Sequence[Flag], argv: Sequence[str]) -> Parsed:
         name, equals, text = name.partition("=")
         flag = by_name.get(name)
         if flag is None:
-            raise FlagError(f"flag provided but not defined: -{name}{_suggestion(name, by_name)}")
+            listed = [flag.name for flag in flags if flag.is_listed]
+            raise FlagError(f"flag provided but not defined: -{name}{_suggestion(name, listed)}")
         if not equals:
             if flag.is_bool:
                 text = "true"
@@ -132,7 +138,7 @@ def parse(flags: Sequence[Flag], argv: Sequence[str]) -> Parsed:
             else:
                 raise FlagError(f"flag needs an argument: -{name}")
         _store(parsed, flag, text)
-    parsed.args = rest
+    parsed.args += rest
     return parsed
 
 

@@ -115,7 +115,7 @@ def check_branch(
     if applicant.cluster_token and name in roles.outbound_only:
         raise EnrolmentRefusedError(
             f"{name} is outbound-only, but gateways on Kubernetes have no reverse tunnels: run"
-            f" `proconsul federation relays -no-outbound-only {name}`"
+            f" `proconsul federation site -outbound-only=false {name}`"
         )
 
 

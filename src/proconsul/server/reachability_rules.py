@@ -1,6 +1,6 @@
 """Decides whether datacenters can be outbound-only or often offline (ADR 65).
 
-An invitation and `federation relays` both declare that. The rules look only at what a request changes, so an
+An invitation and `federation site` both declare that. The rules look only at what a request changes, so an
 operator can repair step by step what a split or a forced promotion has left.
 """
 

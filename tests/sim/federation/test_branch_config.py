@@ -82,7 +82,7 @@ def test_mesh_why_names_what_is_withheld(federation: Federation) -> None:
     federation.sleep(10)
 
     def why(service: str) -> str:
-        return t1.try_run(f"mesh why -json till {service}", token=administrator(t1)).output
+        return t1.try_run(f"mesh why -format json till {service}", token=administrator(t1)).output
 
     local = why("stock")
     assert "intention-withheld" in local

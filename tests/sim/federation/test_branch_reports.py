@@ -116,7 +116,7 @@ def test_a_lying_branch_fails_no_report_and_blames_only_itself(
         } <= {"dc2"}, seed
         assert matrix["Datacenters"][0]["State"] == "works", seed
         assert not [cause for cause in matrix["Causes"] if "dc1" in cause["ID"]], seed
-        output = s1.status().output + s1.try_run("federation matrix").output
+        output = s1.status().output + s1.try_run("federation status -matrix").output
         assert "\nwhat to do" not in output
         quoted += output.count("the branch dc2 reports")
     assert quoted
@@ -134,9 +134,9 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
     local = (t1.config / "tokens/management").read_text().strip()
     for server, token, seen in ((s1, None, ["dc1", "dc2"]), (t1, local, ["dc2"])):
         assert "branches: dc2" in server.run("federation status", token=token)
-        assert "dc2 (branch)" in server.run("federation matrix", token=token)
+        assert "dc2 (branch)" in server.run("federation status -matrix", token=token)
         assert "unreachable" not in server.run("machines list", token=token)
-        server.run("federation test dc2 dc1", token=token)
+        server.run("mesh why dc:dc2 dc:dc1", token=token)
         for path in ("federation/calls", "federation/what-if?datacenter=dc1", "certificates"):
             assert server.get(f"/v1/internal/{path}", token)["Gaps"] == []
         (rotation,) = server.get("/v1/internal/certificates", token)["Rotation"]

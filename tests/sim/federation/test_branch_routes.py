@@ -171,8 +171,8 @@ def test_branches_call_each_other_and_cost_each_other_nothing_while_idle(
     federation.until(lambda: till.calls(stock))
     addresses = {machine.name: machine.public_address.encode() for machine in (s1, u1)}
     assert wiretap.find(addresses).keys() == {"s1"}
-    assert "dc3" not in t1.run("federation status") + t1.run("federation matrix")
-    s1.run("federation matrix")
+    assert "dc3" not in t1.run("federation status") + t1.run("federation status -matrix")
+    s1.run("federation status -matrix")
 
 
 @pytest.mark.extended

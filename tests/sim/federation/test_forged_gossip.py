@@ -178,7 +178,7 @@ def test_gossip_invents_no_datacenter(federation: Federation, liar: str) -> None
     assert "x.dc9" in in_gossip(s1, "wan=1")
     assert s1.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
     assert b"No path to datacenter" in s1.http("GET", "/v1/catalog/nodes?dc=dc9").body
-    assert "dc9" not in s1.run("federation status") + s1.run("federation matrix")
+    assert "dc9" not in s1.run("federation status") + s1.run("federation status -matrix")
 
 
 def random_lie(

@@ -55,7 +55,7 @@ def test_the_faults_of_a_client_are_seen_from_another_datacenter(
     c2.clock_offset_s = 0
     c2.power_off()
     assert first_step(finding(s1, "machine-silent")) == ("restart-agent", "dc2", ["c2"])
-    federation.until(lambda: "machine-silent" in s1.try_run("federation matrix").output)
+    federation.until(lambda: "machine-silent" in s1.try_run("federation status -matrix").output)
     c2.power_on()
     federation.until(s1.status)
     for kind in ("dns", "agent"):

@@ -26,7 +26,7 @@ def add_caller(machine: Machine) -> CountingEnvoy:
 
 def top(machine: Machine, options: str = "") -> tuple[set[str], set[tuple[str, str]]]:
     """Returns the datacenters that have calls, and the gaps."""
-    report = json.loads(machine.run(f"mesh top -json {options}"))
+    report = json.loads(machine.run(f"mesh top -format json {options}"))
     gaps = {(gap["Datacenter"], gap["Cause"]) for gap in report["Gaps"]}
     return {call["SourceDatacenter"] for call in report["Calls"]}, gaps
 

@@ -158,7 +158,7 @@ def test_revocations_reach_all_spokes_while_the_servers_of_the_hub_are_down(
 def test_a_site_that_is_off_is_rarely_dialled_and_delays_nothing(federation: Federation) -> None:
     s1 = federation["s1"]
     ship = federation["s5"]
-    s1.run("federation relays -often-offline dc5")
+    s1.run("federation site -often-offline dc5")
     ship.power_off()
     federation.sleep(200)
     with measured() as costs:

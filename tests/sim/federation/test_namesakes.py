@@ -47,7 +47,9 @@ def failovers(federation: Federation) -> dict[str, set[str]]:
 
 
 def namesakes_in_matrix(server: Machine, options: str = "") -> list[Any]:
-    causes = json.loads(server.try_run(f"federation matrix -json {options}").output)["Causes"]
+    causes = json.loads(server.try_run(f"federation status -matrix -format json {options}").output)[
+        "Causes"
+    ]
     return [cause for cause in causes if cause["Problem"]["Cause"] == "service-namesakes"]
 
 

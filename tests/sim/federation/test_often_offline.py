@@ -96,7 +96,7 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     )
     for command in commands:
         assert not s1.try_run(command)
-    s1.run("federation relays -often-offline dc2")
+    s1.run("federation site -often-offline dc2")
     for command in commands:
         s1.run(command)
     assert "NOT CONFIRMED by the often offline dc2" in s1.run(commands[0])
@@ -113,7 +113,7 @@ def test_a_ship_that_was_shut_out_while_skipped_cannot_return(
     federation: Federation, command: str
 ) -> None:
     s1, t1 = federation.machines.values()
-    s1.run("federation relays -often-offline dc2")
+    s1.run("federation site -often-offline dc2")
     assert t1.put("/v1/kv/before?dc=dc1")
     t1.power_off()
     s1.run("tls ca rotate -timeout 90s")

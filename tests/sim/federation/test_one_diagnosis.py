@@ -51,8 +51,8 @@ def problems_of(machine: Machine, destination: str = "api") -> list[Any]:
     """Returns the problem of `mesh why` and of the path test, with only the token of the caller."""
     token = (machine.config / "tokens/service-web").read_text().strip()
     commands = (
-        f"mesh why -json web {destination}",
-        f"federation test -json service:web service:{destination}",
+        f"mesh why -format json web {destination}",
+        f"mesh why -format json service:web service:{destination}",
     )
     return [json.loads(machine.try_run(line, token=token).output)["Problem"] for line in commands]
 
@@ -161,7 +161,7 @@ def test_a_detour_is_a_warning_on_servers_and_clients(federation: Federation) ->
         t1.as_root("status"),
         c2.as_root("status"),
         c2.try_run("mesh why web api.dc1"),
-        c2.try_run("federation test service:web service:api.dc1"),
+        c2.try_run("mesh why service:web service:api.dc1"),
     ):
         assert result, result.output
         assert "detour through dc3, because the link from dc2 to dc1 is broken" in result.output

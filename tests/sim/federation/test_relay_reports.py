@@ -20,7 +20,7 @@ SWITCH_S = 12
 
 
 def report(machine: Machine, command: str) -> Any:
-    return json.loads(machine.try_run(f"{command} -json").output)
+    return json.loads(machine.try_run(f"{command} -format json").output)
 
 
 def call_from_dc2_to_dc3(federation: Federation) -> None:
@@ -48,9 +48,9 @@ def test_spokes_are_green_and_their_faults_are_blamed_on_the_right_hop(
     (u1,) = federation.add_spoke("dc3", u1="server,gateway")
     call_from_dc2_to_dc3(federation)
     assert "WARNING" not in federation.until(t1.status).output
-    for command in ("federation status", "federation matrix"):
+    for command in ("federation status", "federation status -matrix"):
         assert re.search(r"4\d\.\d ms via dc1", t1.run(command))
-    for command in ("mesh why web api", "federation test dc2 dc3"):
+    for command in ("mesh why web api", "mesh why dc:dc2 dc:dc3"):
         assert re.search(r"relay +dc1 +works .* 4\d\.\d ms", t1.run(command))
     for loss in ("dc1", "-gateway dc1/s1", "-link dc1/dc3"):
         (route,) = report(t1, f"federation what-if {loss}")["Routes"]
@@ -80,7 +80,7 @@ def test_a_detour_is_predicted_and_then_a_warning_that_names_the_link(
     t1 = federation["t1"]
     for command in ("status", "matrix", "what-if dc1"):
         assert not re.search(
-            '"Via"|Relays|Spokes', t1.try_run(f"federation {command} -json").output
+            '"Via"|Relays|Spokes', t1.try_run(f"federation {command} -format json").output
         )
     assert report(t1, "federation what-if -link dc2/dc3")["Verdict"] == "outage"
     federation.set_relays("dc1")
@@ -93,7 +93,7 @@ def test_a_detour_is_predicted_and_then_a_warning_that_names_the_link(
     federation.sleep(SWITCH_S)
     for command in ("federation status", "mesh why web api"):
         assert "through dc1, because the link from dc2 to dc3 is broken" in t1.run(command)
-    (cause,) = report(t1, "federation matrix")["Causes"]
+    (cause,) = report(t1, "federation status -matrix")["Causes"]
     assert (cause["ID"], cause["State"], cause["Links"]) == ("link/dc2 and dc3", "degraded", [])
     assert report(t1, "federation what-if dc1")["Verdict"] == "outage"
     assert problem_in_mode_remote(t1) == ("unknown", "no-relay")

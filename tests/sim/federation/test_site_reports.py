@@ -33,9 +33,9 @@ def test_only_a_site_that_should_be_there_is_missed(federation: Federation) -> N
     with pytest.MonkeyPatch.context() as patch:
         for name in LIMITS:
             patch.setattr(f"proconsul.{name}", 1)
-        assert "via dc1" in shop.run("federation matrix -all")
-        assert re.search(r"relay +dc1 +works", s1.run("federation test dc2 dc3"))
-        loss = json.loads(s1.try_run("federation what-if -json -link dc1/dc3").output)
+        assert "via dc1" in shop.run("federation status -matrix -all")
+        assert re.search(r"relay +dc1 +works", s1.run("mesh why dc:dc2 dc:dc3"))
+        loss = json.loads(s1.try_run("federation what-if -format json -link dc1/dc3").output)
         assert ("dc2", "dc3") in {(link["From"], link["To"]) for link in loss["Links"]}
 
         federation.cut_link("dc1", "dc3")
@@ -44,8 +44,8 @@ def test_only_a_site_that_should_be_there_is_missed(federation: Federation) -> N
         assert re.search(r"dc3 .* offline .* last contact 2", s1.run("federation status"))
         assert federation.now - started < 3
         for machine in (s1, shop):
-            assert re.search(r"offline +1 +dc3", machine.run("federation matrix"))
-        assert not s1.try_run("federation test dc1 dc3")
+            assert re.search(r"offline +1 +dc3", machine.run("federation status -matrix"))
+        assert not s1.try_run("mesh why dc:dc1 dc:dc3")
     events = s1.get("/v1/internal/federation/history")["Events"]
     assert {row["State"] for row in events if row["Subject"] == "dc3"} == {"works", "offline"}
     assert [gap["Cause"] for gap in s1.get("/v1/internal/certificates")["Gaps"]] == ["offline"]

@@ -26,7 +26,7 @@ END_S = 5
 """In a working federation, all sidecars refuse an expelled caller this long after the command."""
 REPORTS = (
     "federation status",
-    "federation matrix",
+    "federation status -matrix",
     "tls ca status",
     "machines list",
     "members -wan",

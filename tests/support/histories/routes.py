@@ -82,7 +82,7 @@ class Routes:
         if not is_spoke:
             federation.spokes.discard(name)
         with self.changing():
-            federation.server().run(f"federation relays -{'' if is_spoke else 'no-'}spoke {name}")
+            federation.server().run(f"federation site -spoke={str(is_spoke).lower()} {name}")
         if is_spoke:
             federation.spokes.add(name)
 

@@ -123,7 +123,7 @@ def test_unknown_command(capsys: Output) -> None:
     assert main(["acl", "polcy", "list"]) == 1
     assert capsys.readouterr().err.endswith("\nUnknown subcommand of acl: polcy\n")
     assert main([]) == 127
-    assert "Available commands are:" in capsys.readouterr().err
+    assert "Every day:" in capsys.readouterr().err
     assert main(["--version"]) == 0
     assert capsys.readouterr().out.startswith("Consul v1.22.0\n")
 

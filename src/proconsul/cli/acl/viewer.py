@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from contextlib import suppress
 
-from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, err, out, wants_json
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    err,
+    out_result,
+)
 from proconsul.cli.reports import only_argument
 from proconsul.client import ApiError, Client
 from proconsul.client.models import ACLLink, ACLPolicy, ACLToken
@@ -26,7 +32,7 @@ POLL_S = 0.2
 @command(
     string_flag("expires", "The token's lifetime, such as 8h or 30d. Default: 7d.", "7d"),
     strings_flag("kv", "Also read the keys with this prefix, or all keys with /. May be repeated."),
-    FORMAT_FLAG,
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] NAME",
 )
@@ -41,7 +47,6 @@ def create(parsed: Parsed) -> None:
     name = only_argument(parsed, "colleague")
     if not name.strip():
         raise UsageError("The colleague's name is empty")
-    as_json = wants_json(parsed)
     lifetime_ns = _lifetime_ns(parsed["expires"])
     rules = viewer_rules(map(_key_prefix, parsed["kv"]))
     client = connect(parsed)
@@ -53,7 +58,7 @@ def create(parsed: Parsed) -> None:
             expiration_ttl=lifetime_ns,
         )
     is_replicated = _await_replication(client, token, policy)
-    out(json.dumps(token.raw, indent=4) if as_json else token.secret_id)
+    out_result(parsed, token.raw, token.secret_id)
     keys = f"the keys below {', '.join(parsed['kv'])}" if parsed["kv"] else "no keys (see -kv)"
     expires = re.sub(r"\.\d+", "", token.expiration_time or "")
     err(f"==> {name} can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")

@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from msgspec import to_builtins
+
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    out,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, strings_flag
@@ -37,19 +47,23 @@ def _rows(title: str, rows: Sequence[Awaited]) -> str:
     return "\n".join([title, *(f"  {row.name} {row.reason}" for row in rows)])
 
 
-def _show(status: RotationStatus) -> None:
-    out(f"Trusted roots: {', '.join(root[:16] for root in status.roots)}")
-    out(f"Agents that have confirmed: {status.confirmed}")
+def _lines(status: RotationStatus) -> Iterator[str]:
+    yield f"Trusted roots: {', '.join(root[:16] for root in status.roots)}"
+    yield f"Agents that have confirmed: {status.confirmed}"
     if status.waiting:
-        out(_rows("Waiting for:", status.waiting))
+        yield _rows("Waiting for:", status.waiting)
     if status.skipped:
-        out(_rows("Skipped:", status.skipped))
-        out(_LEFT_BEHIND)
+        yield _rows("Skipped:", status.skipped)
+        yield _LEFT_BEHIND
     if status.offline:
-        out(f"Offline, and will catch up: {', '.join(status.offline)}")
+        yield f"Offline, and will catch up: {', '.join(status.offline)}"
 
 
-@command(*CLIENT_FLAGS)
+def _show(parsed: Parsed, status: RotationStatus, headline: str) -> None:
+    out_result(parsed, to_builtins(status), "\n".join([headline, *_lines(status)]))
+
+
+@command(JSON_FLAG, *CLIENT_FLAGS)
 def show_status(parsed: Parsed) -> int:
     """Shows the roots of the agents' managed CA, the phase of a rotation, and the agents and
     datacenters that have not followed. If there are any, the exit status is 2. It needs
@@ -59,12 +73,12 @@ def show_status(parsed: Parsed) -> int:
     """
     with error_prefix("Error reading the agents' CA"):
         status = _read_status(connect(parsed))
-    out(_PHASES[status.phase])
-    _show(status)
+    _show(parsed, status, _PHASES[status.phase])
     return 2 if status.waiting or status.skipped else 0
 
 
 @command(
+    JSON_FLAG,
     *CLIENT_FLAGS,
     bool_flag("detach", "Start the rotation, and do not wait for its end."),
     strings_flag("skip", "A DATACENTER or DATACENTER/NODE not to wait for. May be repeated."),
@@ -96,13 +110,19 @@ def rotate(parsed: Parsed) -> None:
                 client.operator.rotate_agent_ca(replaces=replaced, skip=skip)
             out("Resuming the rotation that is in progress.")
     if parsed["detach"]:
+        if wants_json(parsed):
+            with error_prefix("The rotation has started, but its status cannot be read"):
+                out_result(parsed, to_builtins(_read_status(client)))
         return
     old = status.roots[:-1] if status.phase != "stable" else status.roots
     status = _follow(client, time.monotonic() + parsed["timeout"])
     if status.roots[0] in old:
         raise CommandError("The rotation was lost by a promotion or a restore. Run it again.")
-    out("The rotation is complete. The old root and its intermediates are no longer trusted.")
-    _show(status)
+    _show(
+        parsed,
+        status,
+        "The rotation is complete. The old root and its intermediates are no longer trusted.",
+    )
 
 
 def _follow(client: Client, deadline: float) -> RotationStatus:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import compress
 
 from msgspec.structs import replace
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, table
-from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.diagnostics.inventory.certificates import CertificatesReport, Expiring, RootRotation
 from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.domain.diagnosis.held_certificates import KINDS, TOKEN
@@ -23,7 +22,7 @@ from proconsul.util.printable import printable
 @command(
     string_flag("within", "List only what expires within this time, such as 720h."),
     strings_flag("kind", f"List only this kind: {', '.join(KINDS)}. May be repeated."),
-    bool_flag("json", "Print the report as JSON."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     failed=2,
 )
@@ -48,7 +47,7 @@ def list_all(parsed: Parsed) -> int:
     rows = list(compress(report.certificates, selected))
     report = replace(report, certificates=rows)
     document["Certificates"] = list(compress(document["Certificates"], selected))
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
+    out_result(parsed, document, "\n\n".join(_sections(report)))
     if any(
         row.status in {"expired", "not-yet-valid", "ends-soon"} and row.kind != TOKEN
         for row in rows

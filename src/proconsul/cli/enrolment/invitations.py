@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 
+from msgspec import to_builtins
 from msgspec.structs import replace
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out_result
 from proconsul.cli.enrolment import kubernetes
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import calls
@@ -59,6 +59,7 @@ _MADE_BY = string_flag(
         " the Helm values instead.",
     ),
     string_flag("kubernetes-namespace", "The namespace of the Helm release. Default: consul."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
@@ -116,10 +117,13 @@ def invite(parsed: Parsed) -> None:
     with error_prefix("Error creating the invitation", DomainError):
         line = InvitationLine.parse(created.line)
     created = replace(created, line=line.encode(), datacenter=line.datacenter)
+    result = to_builtins(created)
     if is_cluster:
-        _print_for_cluster(parsed, created, namespace)
+        script = _script_for_cluster(parsed, created, namespace)
+        out_result(parsed, result | {"Script": script}, script)
+        _explain_script(created, namespace)
     else:
-        out(created.line)
+        out_result(parsed, result, created.line)
     _explain(parsed, created)
 
 
@@ -147,22 +151,26 @@ def _explain(parsed: Parsed, created: CreatedInvitation) -> None:
         err(f"==> Warning: {warning}")
 
 
-def _print_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> None:
+def _script_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> str:
+    if not created.servers:
+        return kubernetes.renewal_script(created.line, namespace)
+    servers = parsed["servers"] or SERVERS
+    return kubernetes.install_script(created.line, parsed["kubernetes"], namespace, servers)
+
+
+def _explain_script(created: CreatedInvitation, namespace: str) -> None:
     if created.servers:
-        servers = parsed["servers"] or SERVERS
-        out(kubernetes.install_script(created.line, parsed["kubernetes"], namespace, servers))
         err("==> Run this script with `sh` where kubectl reaches the cluster, and then:")
         err(f"    {kubernetes.install_command(created.datacenter, namespace)}")
         err(kubernetes.optional_steps(created.datacenter, namespace))
     else:
-        out(kubernetes.renewal_script(created.line, namespace))
         err(
             f"==> {created.datacenter} exists, so this script only renews the invitation in its Secret, for"
             " servers with an empty volume. A new cluster needs a name of its own."
         )
 
 
-@command(bool_flag("json", "Print the list as JSON."), _MADE_BY, *CLIENT_FLAGS)
+@command(JSON_FLAG, _MADE_BY, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the invitations, and the nodes that have joined with each. It needs acl:read.
 
@@ -172,12 +180,9 @@ def list_all(parsed: Parsed) -> None:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing invitations"):
         rows = connect(parsed).send(calls.federation.invitations()).json()
-    if parsed["json"]:
-        out(json.dumps(rows, indent=4))
-    else:
-        cells = map(_row, decode_report(rows, list[InvitationSummary]))
-        head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Services", "Nodes"]
-        out("".join(table(head, cells)) or "There are no invitations.")
+    cells = map(_row, decode_report(rows, list[InvitationSummary]))
+    head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Services", "Nodes"]
+    out_result(parsed, rows, "".join(table(head, cells)) or "There are no invitations.")
 
 
 def _row(row: InvitationSummary) -> list[str]:
@@ -196,7 +201,7 @@ def _row(row: InvitationSummary) -> list[str]:
     ]
 
 
-@command(_MADE_BY, *CLIENT_FLAGS, usage="[options] ID")
+@command(JSON_FLAG, _MADE_BY, *CLIENT_FLAGS, usage="[options] ID")
 def revoke(parsed: Parsed) -> None:
     """Revokes an invitation. Machines that have joined keep their access. It needs acl:write.
 
@@ -208,4 +213,8 @@ def revoke(parsed: Parsed) -> None:
         raise UsageError("Give the ID that `proconsul federation invitations` shows")
     with error_prefix("Error revoking the invitation"):
         connect(parsed).federation.revoke_invitation(invitation_id)
-    out(f"Revoked invitation {invitation_id}. Machines that have joined keep their access.")
+    out_result(
+        parsed,
+        {"ID": invitation_id},
+        f"Revoked invitation {invitation_id}. Machines that have joined keep their access.",
+    )

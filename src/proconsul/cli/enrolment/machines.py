@@ -1,8 +1,7 @@
-"""The `machines` commands, and `tls cert revoke`, which is the older form of `machines revoke`."""
+"""The `machines` commands."""
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterator
 from textwrap import fill
@@ -10,10 +9,11 @@ from textwrap import fill
 from proconsul.cli.command import (
     API_FLAGS,
     CLIENT_FLAGS,
-    FORMAT_FLAG,
+    JSON_FLAG,
     command,
     connect,
     out,
+    out_result,
     wants_json,
 )
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
@@ -44,12 +44,12 @@ _REVOKE_FLAGS = (
     _KEEP_FLAG,
     string_flag("key", "The beginning of its key. It selects among machines of the same name."),
     duration_flag("timeout", "How long to wait for all datacenters to confirm.", 10.0),
-    FORMAT_FLAG,
+    JSON_FLAG,
     *API_FLAGS,
 )
 
 
-@command(FORMAT_FLAG, *API_FLAGS)
+@command(JSON_FLAG, *API_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the enrolled machines of all datacenters, including those that were revoked, replaced,
     retired or removed in the last days. With -stale, it works without a leader. It needs
@@ -69,7 +69,7 @@ def list_all(parsed: Parsed) -> None:
             " federation. `proconsul members` shows the agents."
         )
     if wants_json(parsed):
-        out(json.dumps(document, indent=4))
+        out_result(parsed, document)
     else:
         head = [
             "Datacenter",
@@ -87,7 +87,7 @@ def list_all(parsed: Parsed) -> None:
         ]
         out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
         for branch, services in listed.branch_services.items():
-            _show_names(branch, services, is_branch=True)
+            out(_describe_names(branch, services, is_branch=True))
 
 
 def _cells(row: MachineSummary) -> list[str]:
@@ -111,7 +111,7 @@ def _cells(row: MachineSummary) -> list[str]:
     ]
 
 
-@command(_BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
+@command(JSON_FLAG, _BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def grant(parsed: Parsed) -> None:
     """Lets root on a machine run "proconsul services add" for these names. With -branch,
     it instead lets calls for these names fail over to a branch. It needs acl = "write".
@@ -124,10 +124,10 @@ def grant(parsed: Parsed) -> None:
         names = connect(parsed).machine.grant_services(
             node=node, services=services, branch=parsed["branch"]
         )
-    _show_names(node, names, is_branch=parsed["branch"])
+    _print_names(parsed, node, names)
 
 
-@command(_BRANCH_FLAG, _KEEP_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
+@command(JSON_FLAG, _BRANCH_FLAG, _KEEP_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def withdraw(parsed: Parsed) -> None:
     """Revokes a machine's tokens and certificates for these services, and takes its instances out of
     the catalog. It closes the open connections from these services, also those of other machines.
@@ -143,7 +143,7 @@ def withdraw(parsed: Parsed) -> None:
             branch=parsed["branch"],
             keep_connections=parsed["keep-connections"],
         )
-    _show_names(node, names, is_branch=parsed["branch"])
+    _print_names(parsed, node, names)
     if parsed["branch"]:
         return
     out(
@@ -162,14 +162,21 @@ def withdraw(parsed: Parsed) -> None:
 
 
 def _names(parsed: Parsed) -> tuple[str, str]:
-    if len(parsed.args) < 2 or any(word.startswith("-") for word in parsed.args):
-        raise UsageError("Give the options first, then the machine, and then its service names")
+    if len(parsed.args) < 2:
+        raise UsageError("Name the machine, and then its service names")
     return parsed.args[0], ",".join(parsed.args[1:])
 
 
-def _show_names(node: str, services: list[str], *, is_branch: bool) -> None:
+def _print_names(parsed: Parsed, node: str, services: list[str]) -> None:
+    document = {"Branch" if parsed["branch"] else "Node": node, "Services": services}
+    out_result(parsed, document, _describe_names(node, services, is_branch=parsed["branch"]))
+
+
+def _describe_names(node: str, services: list[str], *, is_branch: bool) -> str:
     names = ", ".join(services) or "no service"
-    out(f"Calls may fail over to {node} for {names}." if is_branch else f"{node} may run {names}.")
+    return (
+        f"Calls may fail over to {node} for {names}." if is_branch else f"{node} may run {names}."
+    )
 
 
 @command(*_REVOKE_FLAGS, usage="[options] [DATACENTER/]NODE")
@@ -186,10 +193,7 @@ def revoke(parsed: Parsed) -> int:
 
 @command(string_flag("node", "The name of the agent."), *_REVOKE_FLAGS)
 def revoke_certificate(parsed: Parsed) -> int:
-    """Does the same as "proconsul machines revoke".
-
-    $ proconsul tls cert revoke -node web7
-    """
+    """Revokes an enrolled machine."""
     if not parsed["node"] or parsed.args:
         raise UsageError("Must specify the agent with -node")
     return _revoke(parsed, parsed["node"])
@@ -197,12 +201,11 @@ def revoke_certificate(parsed: Parsed) -> int:
 
 def _revoke(parsed: Parsed, name: str) -> int:
     client = connect(parsed)
-    as_json = wants_json(parsed)
     with error_prefix(f"Error revoking {name}"):
         document = _send(client, parsed, name).raw
     report = decode_report(document, RevocationReport)
     lines = _lines(report, parsed)
-    out(json.dumps(document, indent=4) if as_json else "\n".join(lines))
+    out_result(parsed, document, "\n".join(lines))
     return 2 if report.unconfirmed else 0
 
 

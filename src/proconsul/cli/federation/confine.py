@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, numbered, only_argument
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.federation.confinement import Confinement
@@ -18,7 +17,7 @@ from proconsul.util.printable import printable
     bool_flag(
         "keep-connections", "Close no open connections, because the datacenter is not stolen."
     ),
-    bool_flag("json", "Print the report as JSON."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
@@ -39,7 +38,7 @@ def confine(parsed: Parsed) -> None:
     sections = _sections(
         target, report, is_done=not parsed["dry-run"], cuts=not parsed["keep-connections"]
     )
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
+    out_result(parsed, document, "\n\n".join(sections))
 
 
 def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) -> Iterator[str]:

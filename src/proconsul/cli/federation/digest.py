@@ -1,4 +1,4 @@
-"""Selects what `federation status` and `federation matrix` print about many datacenters."""
+"""Selects what `federation status` prints about many datacenters."""
 
 from __future__ import annotations
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import error_prefix
 
 
-@command(*CLIENT_FLAGS)
+@command(JSON_FLAG, *CLIENT_FLAGS)
 def follow(parsed: Parsed) -> None:
     """A secondary datacenter stops replicating when another cluster answers as its primary,
     for example one that lost its data. This command accepts that cluster. The intentions,
@@ -21,10 +21,10 @@ def follow(parsed: Parsed) -> None:
     """
     with error_prefix("Error following the primary datacenter"):
         result = connect(parsed).federation.follow_primary()
-    if result.changed:
-        out(
-            "This datacenter now follows the new primary. Check it with `proconsul federation status`"
-            " and, if ACLs are enabled, a token of the new primary."
-        )
-    else:
-        out("This datacenter already follows the cluster that answers as its primary.")
+    text = (
+        "This datacenter now follows the new primary. Check it with `proconsul federation status`"
+        " and, if ACLs are enabled, a token of the new primary."
+        if result.changed
+        else "This datacenter already follows the cluster that answers as its primary."
+    )
+    out_result(parsed, result.raw, text)

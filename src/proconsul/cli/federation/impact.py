@@ -1,4 +1,4 @@
-"""The services that a fault affects, for `federation status` and `federation matrix`."""
+"""The services that a fault affects, for `federation status`."""
 
 from __future__ import annotations
 

@@ -1,18 +1,22 @@
-"""`federation matrix` and `federation test`: all routes between datacenters, and one of them hop by hop."""
+"""`federation status -matrix`: all routes between datacenters, as each of them reports its own."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.federation.digest import ALL_FLAG, headline
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.mesh import why as mesh_why
-from proconsul.cli.reports import decode_report, table, topology_lines, two_ends
-from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.cli.reports import decode_report, table, topology_lines
+from proconsul.config.goflags import Parsed
 from proconsul.diagnostics.overview.findings import State
 from proconsul.diagnostics.overview.matrix import MatrixReport
 from proconsul.diagnostics.overview.matrix_rows import (
@@ -26,51 +30,26 @@ from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
-_EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3, "depends": 3}
-_FLAGS = (bool_flag("json", "Print the report as JSON."), *CLIENT_FLAGS)
+_EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3}
 
 
-@command(ALL_FLAG, *_FLAGS, failed=2)
-def matrix(parsed: Parsed) -> int:
-    """Shows all datacenters with their servers, gateways and replication, and for each link
-    in each direction the round-trip time or the hop that fails. The exit status is 0 if
-    all works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
-
-    $ proconsul federation matrix
-    $ proconsul federation matrix -json
-    """
+def show_matrix(parsed: Parsed) -> int:
+    """Prints the matrix, and returns the exit status. Raises `CommandError`."""
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
         document = connect(parsed).federation.matrix().raw
         report = decode_report(document, MatrixReport)
-    out(
-        json.dumps(document, indent=4)
-        if parsed["json"]
-        else "\n\n".join(_paragraphs(parsed, report))
+    out_result(
+        parsed, document, "" if wants_json(parsed) else "\n\n".join(_paragraphs(parsed, report))
     )
     return _EXIT_STATUS[report.state]
 
 
-@command(*_FLAGS, usage="[options] SOURCE DESTINATION", failed=2)
-def test(parsed: Parsed) -> int:
-    """Tests a path hop by hop, from where the traffic would start. Each end is a datacenter,
-    server:NODE[@DATACENTER] or service:NAME[@DATACENTER]. The exit status is 0 if calls
-    work, 1 if they fail, 2 if that is not known, and 3 if only some of them work.
-
-    $ proconsul federation test dc1 dc2
-    $ proconsul federation test server:s1@dc2 server:s3@dc1
-    $ proconsul federation test service:web service:api@dc2
-    """
-    source, destination = two_ends(parsed, "ends")
-    with error_prefix("Error testing the path"):
-        document = connect(parsed).federation.test(from_=source, to=destination).raw
-        report = decode_report(document, Report)
-    lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
-    if report.problem and report.problem.cause == "unknown-datacenter":
-        lines.append("  A plain name is a datacenter. Other ends are service:NAME and server:NODE.")
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n".join(lines))
-    return _EXIT_STATUS[report.verdict]
+@command(ALL_FLAG, JSON_FLAG, *CLIENT_FLAGS, failed=2)
+def old_matrix(parsed: Parsed) -> int:
+    """Shows each link between datacenters in both directions."""
+    return show_matrix(parsed)
 
 
 def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:

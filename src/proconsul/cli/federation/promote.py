@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import time
 from typing import TYPE_CHECKING
 
-from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.reports import only_argument
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    out,
+    out_result,
+)
+from proconsul.cli.reports import only_argument, table
 from proconsul.client import models
 from proconsul.client.model import to_json
 from proconsul.config.goflags import Flag, Parsed, bool_flag
@@ -22,6 +28,7 @@ POLL_S = 0.2
 
 
 @command(
+    JSON_FLAG,
     bool_flag("force", "Promote without the current primary."),
     bool_flag("dry-run", "Check everything and print the plan, but change nothing."),
     *CLIENT_FLAGS,
@@ -47,7 +54,7 @@ def promote(parsed: Parsed) -> int:
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
         plan = client.federation.plan_promotion(target, force=force)
     if not plan.epoch and not plan.refusals:
-        out(f"{target} is the primary already.")
+        out_result(parsed, plan.raw, f"{target} is the primary already.")
         return 0
     out(f"{'Forced' if force else 'Planned'} promotion: {plan.primary} -> {plan.target}")
     titles = "May be missing", "Warnings", "Refused"
@@ -57,13 +64,14 @@ def promote(parsed: Parsed) -> int:
         if lines:
             out("\n  - ".join([f"{title}:", *lines]))
     if plan.refusals or parsed["dry-run"]:
-        out("Nothing was changed.")
+        out_result(parsed, plan.raw, "Nothing was changed.")
         return 1 if plan.refusals else 0
     with error_prefix(f"Error promoting {target} (it is safe to repeat the command)"):
         plan = client.federation.promote(target, force=force)
     if not force:
         _wait(client, plan.primary, plan)
-    out(f"{plan.target} is the primary (epoch {_wait(client, plan.target, plan)}).")
+    epoch = _wait(client, plan.target, plan)
+    out_result(parsed, plan.raw, f"{plan.target} is the primary (epoch {epoch}).")
     if force:
         out(
             "Other datacenters save what it lacks. Run `proconsul federation conflicts` in each of them."
@@ -98,7 +106,7 @@ def _wait(client: Client, datacenter: str, plan: models.PromotionPlan) -> int:
 
 
 @command(
-    bool_flag("json", "Print the saved rows as JSON, including the secrets of tokens."),
+    JSON_FLAG,
     bool_flag("discard", "Delete the saved rows after printing them."),
     Flag("datacenter", "The datacenter to ask. The default is that of the agent."),
     *CLIENT_FLAGS,
@@ -106,23 +114,19 @@ def _wait(client: Client, datacenter: str, plan: models.PromotionPlan) -> int:
 def conflicts(parsed: Parsed) -> None:
     """Lists the tokens, policies, roles, intentions and config entries in which a datacenter
     differed from a primary that was promoted by force. They were saved before replication
-    replaced them. It needs operator = "write" and acl = "write".
+    replaced them. The JSON has the whole rows, with the secrets of tokens. It
+    needs operator = "write" and acl = "write".
 
     $ proconsul federation conflicts -datacenter dc1
-    $ proconsul federation conflicts -json
+    $ proconsul federation conflicts -format json
     """
     if parsed.args:
         raise UsageError("This command takes no arguments. Name a datacenter with -datacenter.")
     client = connect(parsed)
     with error_prefix("Error reading the conflicts"):
         rows = client.federation.conflicts()
-    if parsed["json"]:
-        out(json.dumps(to_json(rows), indent=4))
-    elif rows:
-        lines = map(_line, rows)
-        out(columnize([["Epoch", "Kind", "Difference", "Name"], *lines]))
-    else:
-        out("This datacenter has saved no conflicts.")
+    listed = "".join(table(["Epoch", "Kind", "Difference", "Name"], map(_line, rows)))
+    out_result(parsed, to_json(rows), listed or "This datacenter has saved no conflicts.")
     if parsed["discard"] and rows:
         with error_prefix("Error discarding the conflicts"):
             client.federation.discard_conflicts()

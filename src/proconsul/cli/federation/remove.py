@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from textwrap import fill
 
 from msgspec.structs import astuple
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, numbered, only_argument, table
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.inventory.references import RemovalReport
@@ -25,7 +24,7 @@ from proconsul.util.printable import printable
     bool_flag(
         "keep-connections", "Close no open connections, because the datacenter is not stolen."
     ),
-    bool_flag("json", "Print the report as JSON."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
@@ -59,7 +58,7 @@ def remove(parsed: Parsed) -> None:
             ).raw
         report = decode_report(document, RemovalReport)
         sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(sections))
+    out_result(parsed, document, "\n\n".join(sections))
 
 
 def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[str]:

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    columnize,
+    command,
+    connect,
+    out,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
+from proconsul.cli.federation.matrix import show_matrix
 from proconsul.cli.reports import decode_report, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
@@ -33,7 +42,13 @@ from proconsul.util.printable import printable
 _DASH = "-"
 
 
-@command(bool_flag("json", "Print the report as JSON."), ALL_FLAG, *CLIENT_FLAGS, failed=2)
+@command(
+    bool_flag("matrix", "Ask every datacenter, and show each link in both directions."),
+    ALL_FLAG,
+    JSON_FLAG,
+    *CLIENT_FLAGS,
+    failed=2,
+)
 def show(parsed: Parsed) -> int:
     """Shows every datacenter as seen from the agent's server: reachable, or which hop on
     the way fails, why, what to do about it, and which services are affected.
@@ -43,17 +58,21 @@ def show(parsed: Parsed) -> int:
     the agent did not answer. An often-offline datacenter that is away is no fault.
 
     $ proconsul federation status
-    $ proconsul federation status -json
+    $ proconsul federation status -format json
+
+    With -matrix, it shows the servers, gateways and replication of all datacenters, and the
+    round-trip time or the failing hop of each link. The exit status is then 0 if all
+    works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
+
+    $ proconsul federation status -matrix
     """
+    if parsed["matrix"]:
+        return show_matrix(parsed)
     with error_prefix("Error querying federation status"):
         document = connect(parsed).federation.status().raw
         report = decode_report(document, FederationStatus)
-    out(
-        json.dumps(document, indent=4)
-        if parsed["json"]
-        else "\n".join(render(report, shows_all=parsed["all"]))
-    )
-    if not parsed["json"]:
+    out_result(parsed, document, "\n".join(render(report, shows_all=parsed["all"])))
+    if not wants_json(parsed):
         _show_impact(parsed, report)
     return 0 if report.healthy else 1
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from itertools import takewhile
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, table
-from proconsul.config.goflags import Parsed, bool_flag, parse, strings_flag
+from proconsul.config.goflags import Parsed, strings_flag
 from proconsul.diagnostics.inventory.consequences import Quorum
 from proconsul.diagnostics.inventory.links import LinkRoute
 from proconsul.diagnostics.inventory.situation import Place
@@ -29,7 +27,7 @@ _VERDICTS = {
     strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
     strings_flag("gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."),
     strings_flag("link", "A link that is broken, as DATACENTER/DATACENTER. May be repeated."),
-    bool_flag("json", "Print the report as JSON."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] [DATACENTER ...]",
     failed=2,
@@ -43,13 +41,8 @@ def predict(parsed: Parsed) -> int:
     $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1
     $ proconsul federation what-if -link dc2/dc3
     """
-    datacenters = list(takewhile(lambda word: not word.startswith("-"), parsed.args))
-    trailing = parse(parsed.flags, parsed.args[len(datacenters) :])
-    if trailing.args or trailing.given.keys() & parsed.given.keys():
-        raise UsageError("Put the options either before or after the names of the datacenters")
-    parsed.given.update(trailing.given)
     loss = {
-        "datacenter": datacenters,
+        "datacenter": parsed.args,
         **{kind: parsed[kind] for kind in ("server", "gateway", "link")},
     }
     if not any(loss.values()):
@@ -57,7 +50,7 @@ def predict(parsed: Parsed) -> int:
     with error_prefix("Error predicting the loss"):
         document = connect(parsed).federation.what_if(**loss).raw
         report = decode_report(document, Prediction)
-    out(json.dumps(document, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
+    out_result(parsed, document, "\n\n".join(_sections(report)))
     return _VERDICTS[report.verdict][0]
 
 
@@ -79,7 +72,7 @@ def _sections(report: Prediction) -> Iterator[str]:
         ([row.source, row.to, _link(row.before), _link(row.after)] for row in links[:LINKS_MAX]),
     )
     if len(links) > LINKS_MAX:
-        yield f"{len(links) - LINKS_MAX} more routes change. -json lists all."
+        yield f"{len(links) - LINKS_MAX} more routes change. -format json lists all."
     yield from findings([*report.consequences, *report.gaps])
     yield _VERDICTS[report.verdict][1]
 

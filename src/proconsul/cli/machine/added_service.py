@@ -24,6 +24,19 @@ def describe(machine: Installed, service: Definition) -> Iterator[str]:
         yield f"{service.id} has no -port, so it makes calls and accepts none"
 
 
+def document(service: Definition) -> dict[str, object]:
+    """Returns the JSON of an instance, with the addresses of its upstreams. It has no token."""
+    upstreams = [
+        {
+            "Upstream": row.label,
+            "Address": host_port((row.address, row.port)),
+            "HostNames": row.host_names,
+        }
+        for row in service.upstreams
+    ]
+    return {"Service": service.name, "ID": service.id, "Port": service.port, "Upstreams": upstreams}
+
+
 def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
     name = service.name
     is_branch = service.upstreams and machine.is_in_branch()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out, out_result
 from proconsul.cli.machine.support import (
     DIR_FLAG,
     addresses_own_machine,
@@ -25,6 +25,7 @@ _FLAGS = (
         f" Default: {maintenance.USUAL_ADMIN}.",
     ),
     DIR_FLAG,
+    JSON_FLAG,
     *CLIENT_FLAGS,
 )
 
@@ -55,12 +56,17 @@ def drain(parsed: Parsed) -> None:
         hooks.before_stop(
             _connect(parsed), name, admin_address=address, timeout_s=parsed["timeout"], report=out
         )
+        out_result(parsed, {"Service": name})
         return
     instance, address = _locate(parsed, name)
     maintenance.drain(
         instance, address, timeout_s=parsed["timeout"], is_forced=parsed["force"], report=out
     )
-    out(f"==> {name} has no calls. It stays out of use until {maintenance.undo_command(instance)}")
+    out_result(
+        parsed,
+        {"Service": name},
+        f"==> {name} has no calls. It stays out of use until {maintenance.undo_command(instance)}",
+    )
 
 
 @command(
@@ -83,10 +89,11 @@ def undrain(parsed: Parsed) -> None:
                 "undrain -hook does not use Envoy's admin interface: leave out -admin-addr"
             )
         hooks.after_start(_connect(parsed), name, parsed["timeout"], out)
+        out_result(parsed, {"Service": name})
         return
     instance, address = _locate(parsed, name)
     maintenance.undrain(instance, address, parsed["timeout"])
-    out(f"==> {name} takes calls again")
+    out_result(parsed, {"Service": name}, f"==> {name} takes calls again")
 
 
 def _name(parsed: Parsed) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import command, out
+from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.config.goflags import Parsed
 from proconsul.host.installed import Installed
@@ -11,7 +11,7 @@ from proconsul.util.command_errors import UsageError
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 
-@command(DIR_FLAG)
+@command(JSON_FLAG, DIR_FLAG)
 def recover(parsed: Parsed) -> None:
     """Creates a management token, and saves it in /etc/proconsul/tokens/management. Run
     it as root on a server of any datacenter. In a branch, the token is a local one.
@@ -25,5 +25,7 @@ def recover(parsed: Parsed) -> None:
     with machine_errors("Error recovering a token"):
         machine = Installed.load(directory_of(parsed))
         accessor = recover_management_token(machine, out)
-    out(f"==> Saved the management token {accessor} in {machine.folder / MANAGEMENT_TOKEN_FILE}")
+    path = machine.folder / MANAGEMENT_TOKEN_FILE
+    document = {"AccessorID": accessor, "File": str(path)}
+    out_result(parsed, document, f"==> Saved the management token {accessor} in {path}")
     out("==> Earlier tokens stay valid. Review them with `proconsul acl token list`")

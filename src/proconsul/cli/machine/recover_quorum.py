@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from proconsul.cli.command import columnize, command, out
+from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.operator import quorum_recovery as recovery
@@ -16,6 +16,7 @@ from proconsul.util.printable import printable
 @command(
     string_flag("data-dir", "The data directory. Default: that of `setup`, or of the container."),
     DIR_FLAG,
+    JSON_FLAG,
     bool_flag("dry-run", "Compare the servers' logs, and change nothing."),
     bool_flag("force", "Recover despite a leader, a quorum, a later log, or a stopped agent."),
 )
@@ -56,6 +57,18 @@ def run(parsed: Parsed) -> None:
             out(
                 "==> The agent exits, and recovers at its next start. Start it, unless a supervisor does."
             )
+    out_result(parsed, {"DryRun": parsed["dry-run"], "Servers": _servers(response)})
+
+
+def _servers(response: recovery.RecoveryResponse | None) -> list[dict[str, object]]:
+    """Returns the JSON of the compared servers, with this one first. A silent server has only a name."""
+    if response is None:
+        return []
+    rows = [
+        {"Name": row.name, "Disk": row.disk, "Term": row.position[0], "Index": row.position[1]}
+        for row in (response.own, *response.others)
+    ]
+    return [*rows, *({"Name": name} for name in response.silent)]
 
 
 def _show(response: recovery.RecoveryResponse) -> None:

@@ -7,7 +7,7 @@ import shlex
 from dataclasses import replace
 from ipaddress import ip_address
 
-from proconsul.cli.command import command, out
+from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.machine import added_service
 from proconsul.cli.machine.external_flags import EXTERNAL_FLAGS, external_target
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
@@ -86,6 +86,7 @@ _INSTANCE_FLAGS = {
     bool_flag("dry-run", "Print the files, and change nothing."),
     duration_flag("wait", "How long to wait until the service works. 0 does not wait.", 60.0),
     DIR_FLAG,
+    JSON_FLAG,
     usage="NAME [options]",
 )
 def add(parsed: Parsed) -> None:
@@ -128,8 +129,11 @@ def add(parsed: Parsed) -> None:
         machine = lifecycle.load_machine(directory_of(parsed))
         request = replace(request, upstreams=_upstreams(parsed, machine.config.domain))
         if parsed["dry-run"]:
-            for path, text in lifecycle.preview(machine, request, out).items():
-                out(f"# {path}\n{text}")
+            files = {
+                str(path): text for path, text in lifecycle.preview(machine, request, out).items()
+            }
+            listed = "\n".join(f"# {path}\n{text}" for path, text in files.items())
+            out_result(parsed, {"DryRun": True, "Files": files}, listed)
             return
         service = lifecycle.add(machine, request, out)
         if not machine.has_units:
@@ -138,9 +142,10 @@ def add(parsed: Parsed) -> None:
         elif parsed["wait"] > 0:
             _wait_until_ready(machine, service, parsed["wait"])
     _describe(machine, service)
+    out_result(parsed, added_service.document(service))
 
 
-@command(DIR_FLAG, usage="NAME|ID [options]")
+@command(DIR_FLAG, JSON_FLAG, usage="NAME|ID [options]")
 def remove(parsed: Parsed) -> None:
     """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
@@ -153,10 +158,14 @@ def remove(parsed: Parsed) -> None:
     with machine_errors(f"Error removing {name}"):
         machine = lifecycle.load_machine(directory_of(parsed))
         lifecycle.remove(machine, name, out)
-    out(f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"))
+    out_result(
+        parsed,
+        {"Service": name},
+        f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"),
+    )
 
 
-@command(DIR_FLAG, usage="[options]")
+@command(DIR_FLAG, JSON_FLAG, usage="[options]")
 def names(parsed: Parsed) -> None:
     """Lists the host names of this machine's upstreams, and restores their lines in
     /etc/hosts. Each sidecar's unit does that when it starts. Run it as root.
@@ -169,11 +178,21 @@ def names(parsed: Parsed) -> None:
     with machine_errors("Error restoring the names"):
         added = definition.read_all(checked_folder(directory))
         calls = hosts_file.publish(directory)
-    for name, call in sorted(calls.items()):
-        out(
-            f"{name}:{call.upstream.port_at(call.address)} ({call.address}) calls"
-            f" {call.upstream.label} as {call.caller.name}, through the sidecar of {call.caller.id}"
-        )
+    rows = [
+        {
+            "Name": name,
+            "Port": call.upstream.port_at(call.address),
+            "Address": call.address,
+            "Upstream": call.upstream.label,
+            "Caller": call.caller.name,
+            "CallerID": call.caller.id,
+        }
+        for name, call in sorted(calls.items())
+    ]
+    line = (
+        "{Name}:{Port} ({Address}) calls {Upstream} as {Caller}, through the sidecar of {CallerID}"
+    )
+    out_result(parsed, rows, "\n".join(map(line.format_map, rows)))
     for upstream in (row for service in added for row in service.upstreams):
         if problem := hosts_file.interception(upstream):
             out(f"Warning: {problem}")

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import textwrap
 
 from msgspec import to_builtins
 
-from proconsul.cli.command import FORMAT_FLAG, columnize, command, out, wants_json
+from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result, wants_json
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
@@ -24,7 +23,7 @@ from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
 
 
-@command(FORMAT_FLAG, DIR_FLAG, failed=2)
+@command(JSON_FLAG, DIR_FLAG, failed=2)
 def show(parsed: Parsed) -> int:
     """Shows this machine's roles, leader, certificate, services, sidecars, links and last
     snapshot, and the next step for anything that is wrong. Run it as root. It needs no
@@ -32,10 +31,10 @@ def show(parsed: Parsed) -> int:
     wrong, and 2 if the machine's files cannot be read.
 
     $ proconsul status
+    $ proconsul status -format json
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")
-    as_json = wants_json(parsed)
     directory = directory_of(parsed)
     rows = []
     with machine_errors("Error reading this machine"):
@@ -53,9 +52,9 @@ def show(parsed: Parsed) -> int:
         observed = observe(machine)
     rows += diagnose(observed)
     advice = advise(observed.machine, rows)
-    if as_json:
+    if wants_json(parsed):
         found = problems(observed.machine, rows)
-        out(json.dumps([_json_row(row, advice, found.get(row)) for row in rows], indent=4))
+        out_result(parsed, [_json_row(row, advice, found.get(row)) for row in rows])
     else:
         out(columnize([[_mark(row), printable(row.subject), printable(row.state)] for row in rows]))
         _print_advice(advice)

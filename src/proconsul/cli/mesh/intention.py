@@ -6,7 +6,17 @@ import json
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from proconsul.cli.command import NAMESPACED_FLAGS, columnize, command, connect, err, out, pairs
+from proconsul.cli.command import (
+    JSON_FLAG,
+    NAMESPACED_FLAGS,
+    columnize,
+    command,
+    connect,
+    err,
+    out,
+    out_result,
+    pairs,
+)
 from proconsul.cli.mesh import entry_sources
 from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
 from proconsul.cli.mesh.intention_names import (
@@ -295,7 +305,7 @@ def delete(parsed: Parsed) -> None:
         note_spared([source_of(intention)], destination_of(intention))
 
 
-@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
+@command(JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")
 def disconnect(parsed: Parsed) -> None:
     """Closes the open connections from SRC to DST in all datacenters. Connections of other
     callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
@@ -317,7 +327,9 @@ def disconnect(parsed: Parsed) -> None:
     with error_prefix("Error requesting the disconnection"):
         place = intention.source_peer or with_datacenter(intention.source_datacenter, "")
         request_disconnect(connect(parsed), place, *names)
-    out(
+    out_result(
+        parsed,
+        {"Source": parsed.args[0], "Destination": parsed.args[1]},
         f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
-        " as soon as they get this change."
+        " as soon as they get this change.",
     )

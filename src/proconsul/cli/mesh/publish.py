@@ -9,7 +9,15 @@ import time
 from collections.abc import Sequence
 from functools import cache, partial
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, load_file, out
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    load_file,
+    out,
+    out_result,
+)
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.mesh.why import explain_url
 from proconsul.cli.reports import only_argument
@@ -80,6 +88,7 @@ _FORCE = bool_flag(
     duration_flag("wait", "How long to wait until the site works. 0 does not wait.", 120.0),
     _FORCE,
     _DRY_RUN,
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
 )
@@ -112,11 +121,16 @@ def publish(parsed: Parsed) -> None:
             out(f"==> Warning: {warning}")
     for note in plan.notes:
         out(f"==> {note}")
+    writes = [*plan.writes]
     if parsed["dry-run"]:
-        _print_writes([*plan.writes, *plan_succession(plan, stored)])
-        return
-    diagnose = partial(_diagnose, client)
-    Rollout(primary, plan, placement, wait_s=parsed["wait"], diagnose=diagnose, report=out).run()
+        writes += plan_succession(plan, stored)
+        _print_writes(writes)
+    else:
+        diagnose = partial(_diagnose, client)
+        Rollout(
+            primary, plan, placement, wait_s=parsed["wait"], diagnose=diagnose, report=out
+        ).run()
+    _print_result(parsed, request.service, writes)
 
 
 @command(
@@ -124,6 +138,7 @@ def publish(parsed: Parsed) -> None:
     string_flag("path", "Withdraw only the route with this -path."),
     _FORCE,
     _DRY_RUN,
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
 )
@@ -155,6 +170,12 @@ def unpublish(parsed: Parsed) -> None:
             f"{service} stays public by routes that an operator has written or edited: {', '.join(foreign)}."
             " Run `proconsul config delete -kind http-route -name NAME`, and repeat this command with -host"
         )
+    _print_result(parsed, service, writes)
+
+
+def _print_result(parsed: Parsed, service: str, writes: Sequence[PlannedWrite]) -> None:
+    changes = [{"Description": write.describe(), "Entry": write.body()} for write in writes]
+    out_result(parsed, {"Service": service, "DryRun": parsed["dry-run"], "Changes": changes})
 
 
 def _check_side_effects(

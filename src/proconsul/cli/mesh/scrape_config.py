@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.client import calls
 from proconsul.client.settings import ConnectionSettings
 from proconsul.config.goflags import Parsed, string_flag
@@ -24,6 +25,7 @@ _TOKEN_NOTE = (
         "The file from which Prometheus reads its ACL token. Empty for no token.",
         "/etc/prometheus/proconsul.token",
     ),
+    JSON_FLAG,
     *CLIENT_FLAGS,
 )
 def show(parsed: Parsed) -> None:
@@ -40,21 +42,20 @@ def show(parsed: Parsed) -> None:
         raise UsageError("Prometheus cannot use a Unix socket: give -http-addr HOST:PORT")
     if settings.scheme == "https" and settings.ca_path and not settings.ca_file:
         raise UsageError("Prometheus cannot use a directory of CAs: give -ca-file")
-    out("\n".join(_job(settings, parsed["credentials-file"])))
+    job = _job(settings, parsed["credentials-file"])
+    out_result(parsed, {"scrape_configs": [job]}, "\n".join(_yaml(job)))
 
 
-def _job(settings: ConnectionSettings, token_file: str) -> Iterator[str]:
-    """Yields the lines of the job. Values are quoted as JSON, which is valid YAML."""
-    yield "scrape_configs:"
-    yield "  - job_name: proconsul-mesh"
-    yield "    scrape_interval: 15s"
-    yield "    scrape_timeout: 15s"
-    yield f"    metrics_path: {calls.mesh.metrics().path}"
-    yield "    static_configs:"
-    yield f"      - targets: {json.dumps([settings.address])}"
+def _job(settings: ConnectionSettings, token_file: str) -> dict[str, Any]:
+    job: dict[str, Any] = {
+        "job_name": "proconsul-mesh",
+        "scrape_interval": "15s",
+        "scrape_timeout": "15s",
+        "metrics_path": calls.mesh.metrics().path,
+        "static_configs": [{"targets": [settings.address]}],
+    }
     if token_file:
-        yield _TOKEN_NOTE
-        yield f"    bearer_token_file: {json.dumps(os.path.abspath(token_file))}"
+        job["bearer_token_file"] = os.path.abspath(token_file)
     if settings.scheme == "https":
         files = {
             "ca_file": settings.ca_file,
@@ -64,5 +65,21 @@ def _job(settings: ConnectionSettings, token_file: str) -> Iterator[str]:
         tls = {name: os.path.abspath(path) for name, path in files.items() if path}
         if settings.tls_server_name:
             tls["server_name"] = settings.tls_server_name
-        yield "    scheme: https"
-        yield f"    tls_config: {json.dumps(tls)}"
+        job |= {"scheme": "https", "tls_config": tls}
+    return job
+
+
+def _yaml(job: dict[str, Any]) -> Iterator[str]:
+    """Yields the lines of the job. The operator's values are quoted as JSON, which is valid YAML."""
+    yield "scrape_configs:"
+    for key, value in job.items():
+        if key == "job_name":
+            yield f"  - {key}: {value}"
+        elif key == "static_configs":
+            yield f"    {key}:"
+            yield f"      - targets: {json.dumps(value[0]['targets'])}"
+        elif key == "bearer_token_file":
+            yield _TOKEN_NOTE
+            yield f"    {key}: {json.dumps(value)}"
+        else:
+            yield f"    {key}: {value if isinstance(value, str) else json.dumps(value)}"

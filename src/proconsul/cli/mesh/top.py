@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    out,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -30,8 +37,7 @@ _HEAD = ["From", "To", "Rate", "Errors", "4xx", "p50", "p95", "p99", "TCP"]
     string_flag("service", "Show only the calls from or to this service."),
     string_flag("datacenter", "Show only the calls from or to this datacenter."),
     bool_flag("once", "Print one report, even on a terminal."),
-    string_flag("format", "Output format: pretty or json.", "pretty"),
-    bool_flag("json", "Print one report as JSON, like -format json."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
 )
 def show(parsed: Parsed) -> None:
@@ -40,12 +46,10 @@ def show(parsed: Parsed) -> None:
     seconds, and prints one report. The token sees a call if it may read both services.
 
     $ proconsul mesh top
-    $ proconsul mesh top -service web -json
+    $ proconsul mesh top -service web -format json
     """
     if parsed.args:
         raise UsageError(f"Name a service with a flag: -service {parsed.args[0]}")
-    if parsed["format"] not in {"pretty", "json"}:
-        raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
     client = connect(parsed)
 
     def fetch() -> object:
@@ -54,8 +58,8 @@ def show(parsed: Parsed) -> None:
         ).raw
 
     with error_prefix("Error measuring the traffic"):
-        if parsed["json"] or parsed["format"] == "json":
-            out(json.dumps(_measure_once(fetch), indent=4))
+        if wants_json(parsed):
+            out_result(parsed, _measure_once(fetch))
         elif parsed["once"] or not sys.stdout.isatty():
             out(render(decode_report(_measure_once(fetch), TrafficReport), parsed["service"]))
         else:

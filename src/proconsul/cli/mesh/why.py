@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-import json
+import re
 from collections.abc import Callable, Iterator
 
-from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, out
-from proconsul.cli.reports import decode_report, two_ends
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    columnize,
+    command,
+    connect,
+    out_result,
+)
+from proconsul.cli.reports import decode_report
 from proconsul.client import Client
 from proconsul.client.model import Model
-from proconsul.config.goflags import Parsed, bool_flag, parse, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
@@ -22,6 +29,8 @@ _VERDICTS = {
 }
 """The exit status and the sentence for each verdict."""
 _PLACE_FLAGS = ("upstream-datacenter", "peer", "source-peer")
+_PLACE = re.compile(r"(dc|server|service):(?!\d{4,5}$)")
+"""The beginning of an end of the path test. `server:8080` is an upstream with its port."""
 _ROLES = {
     "skipped": " (calls fail over to a later path)",
     "drained": " (drained, so calls take another path)",
@@ -42,8 +51,7 @@ _ROLES = {
         "header", 'For a URL: a header of the request, as "Name: value". It may be repeated.'
     ),
     string_flag("gateway", "For a URL: the only API gateway to consider."),
-    string_flag("format", "Output format: pretty or json.", "pretty"),
-    bool_flag("json", "Print the report as JSON, like -format json."),
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] SOURCE DESTINATION | URL",
     failed=2,
@@ -58,26 +66,66 @@ def explain(parsed: Parsed) -> int:
 
     $ proconsul mesh why web api
     $ proconsul mesh why web ledger.bank.peer
-    $ proconsul mesh why -datacenter dc2 -json web api
+    $ proconsul mesh why -datacenter dc2 -format json web api
     $ proconsul mesh why -source-peer acme web api
     $ proconsul mesh why -method POST https://shop.example.com/cart
+
+    If an end is dc:DATACENTER, server:NODE[@DATACENTER] or service:NAME[@DATACENTER], it
+    tests the path between these places, from where the traffic would start:
+
+    $ proconsul mesh why dc:dc1 dc:dc2
+    $ proconsul mesh why server:s1@dc2 server:s3@dc1
+    $ proconsul mesh why web service:api@dc2
     """
+    if any(_PLACE.match(end) for end in parsed.args):
+        if flags := parsed.given.keys() & {
+            *_PLACE_FLAGS,
+            "datacenter",
+            "method",
+            "header",
+            "gateway",
+        }:
+            raise UsageError(f"-{min(flags)} does not apply to dc:, server: and service:")
+        return _test_path(parsed, *map(_path_end, _two_ends(parsed, "ends")))
     is_url = bool(parsed.args) and "://" in parsed.args[0]
     request = _ask_about_url(parsed) if is_url else _ask_about_call(parsed)
-    if parsed["format"] not in {"pretty", "json"}:
-        raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
     with error_prefix("Error explaining the call"):
         document = request(connect(parsed)).raw
         report = decode_report(document, Report)
-    if parsed["json"] or parsed["format"] == "json":
-        out(json.dumps(document, indent=4))
-    else:
-        out("\n".join(render(report)))
+    out_result(parsed, document, "\n".join(render(report)))
+    return _VERDICTS[report.verdict][0]
+
+
+@command(JSON_FLAG, *CLIENT_FLAGS, usage="[options] SOURCE DESTINATION", failed=2)
+def old_path_test(parsed: Parsed) -> int:
+    """Tests a path hop by hop. Here, a plain name is a datacenter."""
+    return _test_path(parsed, *_two_ends(parsed, "ends"))
+
+
+def _two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
+    if len(parsed.args) != 2:
+        raise UsageError(f"Name two {noun}: the source and the destination")
+    return parsed.args[0], parsed.args[1]
+
+
+def _path_end(end: str) -> str:
+    """Returns an end as the API's path test expects it, in which a plain name is a datacenter."""
+    return end.removeprefix("dc:") if _PLACE.match(end) else f"service:{end}"
+
+
+def _test_path(parsed: Parsed, source: str, destination: str) -> int:
+    with error_prefix("Error testing the path"):
+        document = connect(parsed).federation.test(from_=source, to=destination).raw
+        report = decode_report(document, Report)
+    lines = [f"From {source} to {destination}", *render_paths(report)]
+    if report.problem and report.problem.cause == "unknown-datacenter":
+        lines.append("  Ends other than datacenters are service:NAME and server:NODE.")
+    out_result(parsed, document, "\n".join(lines))
     return _VERDICTS[report.verdict][0]
 
 
 def _ask_about_call(parsed: Parsed) -> Callable[[Client], Model]:
-    source, destination = two_ends(parsed, "services")
+    source, destination = _two_ends(parsed, "services")
     if sum(bool(parsed[flag]) for flag in _PLACE_FLAGS) > 1:
         raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
     if parsed["method"] or parsed["header"] or parsed["gateway"]:
@@ -93,13 +141,13 @@ def _ask_about_call(parsed: Parsed) -> Callable[[Client], Model]:
 
 def _ask_about_url(parsed: Parsed) -> Callable[[Client], Model]:
     url, *rest = parsed.args
-    trailing = parse(parsed.flags, rest)
-    headers = [*parsed["header"], *trailing["header"]]
-    parsed.given.update(trailing.given)
-    if trailing.args or any(parsed[flag] for flag in _PLACE_FLAGS):
+    if rest or any(parsed[flag] for flag in _PLACE_FLAGS):
         raise UsageError("Give one URL, without -upstream-datacenter, -peer and -source-peer")
     return lambda client: client.mesh.why_url(
-        url=url, method=parsed["method"] or None, header=headers, gateway=parsed["gateway"] or None
+        url=url,
+        method=parsed["method"] or None,
+        header=parsed["header"],
+        gateway=parsed["gateway"] or None,
     )
 
 

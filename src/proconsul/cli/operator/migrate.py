@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-import json
-
 import msgspec
 
-from proconsul.cli.command import CLIENT_FLAGS, FORMAT_FLAG, command, connect, out, wants_json
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    out,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG, read_identities
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.migration.check import check_running, check_saved
@@ -51,7 +57,7 @@ def _examine(parsed: Parsed) -> Findings:
         "Check only this agent. The token must read it, and all nodes and services.",
     ),
     bool_flag("agents-checked", "Confirms that -agent-only has passed on all other agents."),
-    FORMAT_FLAG,
+    JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] [-- FLAGS OF THE AGENT]",
 )
@@ -83,11 +89,10 @@ def check(parsed: Parsed) -> int:
         raise UsageError("-agent-only needs the running agent: leave -snapshot out")
     if parsed["decrypt-with"] and not parsed["snapshot"]:
         raise UsageError("-decrypt-with needs -snapshot")
-    as_json = wants_json(parsed)
     findings = _examine(parsed)
     report = build_report(findings)
-    if as_json:
-        out(json.dumps(msgspec.to_builtins(report), indent=4))
+    if wants_json(parsed):
+        out_result(parsed, msgspec.to_builtins(report))
     else:
         _print(report)
         if parsed["agent-only"]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from proconsul.cli.command import command, out
+from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.machine.support import machine_errors
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.host.recovery import moving
@@ -16,6 +16,7 @@ from proconsul.util.command_errors import UsageError
     string_flag("to", "A complete copy of it, which was made after the server stopped."),
     string_flag("request", "With only -from: the code that -to has printed on the new machine."),
     string_flag("receipt", "With only -to: the code that -from has printed on the old machine."),
+    JSON_FLAG,
 )
 def run(parsed: Parsed) -> None:
     """Hands the vote of a stopped server to a copy of its data directory. Without this, a
@@ -39,11 +40,14 @@ def run(parsed: Parsed) -> None:
             receipt = moving.release_vote(source, parsed["request"])
             out(f"==> {source} is retired. On the new machine, run this with the copy's path:")
             out(f"    proconsul operator raft move -to=DIRECTORY -receipt={receipt}")
+            out_result(parsed, {"Receipt": receipt})
         elif given == {"to"}:
             request = moving.request_vote(copy)
             out("==> Nothing was changed yet. On the old machine, run this with its data_dir:")
             out(f"    proconsul operator raft move -from=DIRECTORY -request={request}")
+            out_result(parsed, {"Request": request})
         else:
             receipt = parsed["receipt"] or moving.release_vote(source, moving.request_vote(copy))
             moving.accept_vote(copy, receipt)
             out(f"==> {copy} has the vote. Start the server with it, and erase the old directory.")
+            out_result(parsed, {"Directory": str(copy)})

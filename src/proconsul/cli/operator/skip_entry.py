@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from proconsul.cli.command import columnize, command, out
+from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.log.guard import Guard
@@ -28,6 +28,7 @@ _SHOWN_CHARS_MAX = 16_000
     string_flag("data-dir", "The data directory of the stopped server."),
     uint_flag("index", "The index of the entry, as the server's log names it."),
     bool_flag("replace", "Replace the entry with a no-op. Without it, nothing is changed."),
+    JSON_FLAG,
 )
 def run(parsed: Parsed) -> None:
     """Shows an entry in the Raft log of a stopped server. With -replace, it keeps
@@ -40,10 +41,12 @@ def run(parsed: Parsed) -> None:
         raise CommandError(
             "Both -data-dir and -index are required. The server's log names the index"
         )
+    copy = None
     try:
         with open_stopped_log(Path(parsed["data-dir"])) as log:
             entry = log.entry(parsed["index"])
-            out(_describe(entry))
+            description = _describe(entry)
+            out(description)
             if entry.type is LogType.NOOP:
                 out("The entry is already a no-op.")
             elif not parsed["replace"]:
@@ -54,6 +57,14 @@ def run(parsed: Parsed) -> None:
                 out("Do the same on every other server before you start any of them.")
     except (RaftError, OSError) as error:
         raise CommandError(f"Error! {error}") from None
+    document = {
+        "Index": entry.index,
+        "Term": entry.term,
+        "Type": entry.type.name,
+        "Description": description,
+        "Copy": copy and str(copy),
+    }
+    out_result(parsed, document)
 
 
 def _describe(entry: Entry) -> str:

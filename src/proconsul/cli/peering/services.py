@@ -8,11 +8,13 @@ from contextlib import suppress
 
 from proconsul.cli.command import (
     FORMAT_FLAG,
+    JSON_FLAG,
     NAMESPACE_FLAG,
     command,
     connect,
     err,
     out,
+    out_result,
     wants_json,
 )
 from proconsul.cli.mesh import entry_sources
@@ -116,6 +118,7 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
 @command(
     string_flag("name", "(Required) The service, or * if it was exported by that name."),
     _PEERS_FLAG,
+    JSON_FLAG,
     *FLAGS,
     usage="[options] -name SERVICE -consumer-peers PEERS",
 )
@@ -136,6 +139,7 @@ def unexport(flags: Parsed) -> None:
             failures.append(f"Error withdrawing {name} from {peer}: {error}")
     if failures:
         raise CommandError("\n".join(failures))
+    out_result(flags, {"Service": name, "Peers": peers})
 
 
 @command(_FILTER_FLAG, FORMAT_FLAG, *FLAGS)

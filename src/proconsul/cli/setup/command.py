@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from proconsul.cli.command import command, err, out
+from proconsul.cli.command import JSON_FLAG, command, err, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
@@ -86,6 +86,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         " certificates. With -join, keep a server's data although the invitation has another CA."
         " With -from-snapshot, go on although no other datacenter accepts this server.",
     ),
+    JSON_FLAG,
 )
 def run(parsed: Parsed) -> None:
     r"""Sets this machine up and starts it: a configuration with TLS, ACLs and gossip
@@ -150,7 +151,9 @@ def run(parsed: Parsed) -> None:
 
 
 def _check_flags(parsed: Parsed) -> None:
-    given = {name: value for name, value in parsed.given.items() if name != "dry-run"}
+    given = {
+        name: value for name, value in parsed.given.items() if name not in {"dry-run", "format"}
+    }
     # Errors quote values, which must not reveal a misplaced invitation or the second half of one.
     others = [parsed.args, *(value for name, value in given.items() if name != "join")]
     if LINE_PREFIX in str(others) or (parsed.args and "join" in given):

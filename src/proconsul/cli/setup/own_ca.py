@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from proconsul.cli.command import out
+from proconsul.cli.command import out, out_result
 from proconsul.config.goflags import Parsed
 from proconsul.host import system as host
 from proconsul.host import texts
@@ -31,6 +31,13 @@ def run(parsed: Parsed, executor: Executor) -> None:
             "Keep the keys and tokens beside these directories secret: they give access to the whole"
             " datacenter."
         )
+    document = {
+        "DryRun": executor.is_dry_run,
+        "Datacenter": parsed["datacenter"],
+        "Directory": str(directory),
+        "Nodes": [machine.name for machine in machines],
+    }
+    out_result(parsed, document)
 
 
 def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[AgentMachine]:

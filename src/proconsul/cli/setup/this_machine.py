@@ -7,7 +7,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from proconsul.cli.command import out
+from proconsul.cli.command import out, out_result
 from proconsul.cli.machine.support import directory_of
 from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
@@ -29,6 +29,19 @@ def run(parsed: Parsed, executor: Executor) -> None:
         if not result.spec.starts_units:
             _print_commands(result)
         _print_next_steps(result)
+    out_result(parsed, _document(result) if result else {"DryRun": True})
+
+
+def _document(result: SetupResult) -> dict[str, object]:
+    spec = result.spec
+    return {
+        "DryRun": False,
+        "Datacenter": spec.datacenter,
+        "Node": spec.machine.name,
+        "Roles": spec.roles,
+        "Directory": str(spec.config),
+        "FirstRun": result.is_first_run,
+    }
 
 
 def options_from(parsed: Parsed) -> SetupOptions:

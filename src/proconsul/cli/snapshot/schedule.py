@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import json
+from msgspec import to_builtins
 
 from proconsul.cli.command import (
     API_FLAGS,
-    FORMAT_FLAG,
+    JSON_FLAG,
     columnize,
     command,
     connect,
     err,
     out,
+    out_result,
     wants_json,
 )
 from proconsul.cli.reports import decode_report
@@ -25,7 +26,7 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
 
 
-@command(*(flag for flag in API_FLAGS if flag.name != "stale"))
+@command(JSON_FLAG, *(flag for flag in API_FLAGS if flag.name != "stale"))
 def status(parsed: Parsed) -> int:
     """Shows the schedule of a datacenter's snapshots, and where the last good one is.
     Exits with 1 if there is none, if it is overdue, or if the last attempt failed.
@@ -58,7 +59,7 @@ def status(parsed: Parsed) -> int:
     if last:
         age = format_duration(report.age_seconds or 0)
         rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
-    out(columnize(rows))
+    out_result(parsed, to_builtins(report), columnize(rows))
     problems = [
         (cause, text)
         for cause, text in advice
@@ -69,7 +70,7 @@ def status(parsed: Parsed) -> int:
     return int(not last or any(cause != UNENCRYPTED.id for cause, _ in problems))
 
 
-@command(FORMAT_FLAG, *STORE_FLAGS, usage="[options] [DIRECTORY | s3://BUCKET/PREFIX]")
+@command(JSON_FLAG, *STORE_FLAGS, usage="[options] [DIRECTORY | s3://BUCKET/PREFIX]")
 def list_all(parsed: Parsed) -> None:
     """Lists scheduled snapshots, the newest last. No agent is needed. On a server, the
     location and the keys for S3 come from the configuration:
@@ -83,7 +84,6 @@ def list_all(parsed: Parsed) -> None:
     from proconsul.server.scheduled_snapshots.stores import StoreError
     from proconsul.server.scheduled_snapshots.worker import open_store
 
-    as_json = wants_json(parsed)
     if len(parsed.args) > 1:
         raise UsageError(f"Too many arguments (expected at most 1, got {len(parsed.args)})")
     schedule = locate("".join(parsed.args), store_options(parsed))
@@ -103,8 +103,8 @@ def list_all(parsed: Parsed) -> None:
         }
         for name, size in sorted(sizes.items())
     ]
-    if as_json:
-        out(json.dumps(rows, indent=4))
+    if wants_json(parsed):
+        out_result(parsed, rows)
     elif rows:
         out(columnize([list(rows[0]), *([str(cell) for cell in row.values()] for row in rows)]))
     elif schedule.s3:

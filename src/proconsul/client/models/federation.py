@@ -817,6 +817,7 @@ class RelayTopology(Model):
     spokes: list[str] = json_field("Spokes")
     outbound_only: list[str] = json_field("OutboundOnly")
     often_offline: list[str] = json_field("OftenOffline")
+    branches: list[str] = json_field("Branches")
 
 
 class RelaysChange(Model):

@@ -171,7 +171,7 @@ class Roles(Struct, frozen=True, dict=True):
         return declared.changed(relays, forced.union(declared.spokes))
 
     def describe_relays(self, refusal: str = "") -> RelaysResponse:
-        """Returns what `federation relays` shows."""
+        """Returns what `federation relays` and `federation site` show."""
         topology = self.topology
         return RelaysResponse(
             relays=topology.relays,
@@ -179,6 +179,7 @@ class Roles(Struct, frozen=True, dict=True):
             refusal=refusal,
             outbound_only=tuple(sorted(self.outbound_only)),
             often_offline=tuple(sorted(self.often_offline)),
+            branches=tuple(sorted(self.branches)),
         )
 
     @property

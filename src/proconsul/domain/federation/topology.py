@@ -87,3 +87,4 @@ class RelaysResponse(GoStruct, frozen=True):
     refusal: str = ""
     outbound_only: tuple[str, ...] = ()
     often_offline: tuple[str, ...] = ()
+    branches: tuple[str, ...] = ()

@@ -77,7 +77,7 @@ def _check_spokes(after: Roles, new: Topology) -> Refusal | None:
     if name := min(after.outbound_only.difference(new.spokes, new.relays), default=""):
         return Refusal(
             f"{name} is outbound-only, so it is a spoke and needs a relay: keep both, or open its port"
-            f" and add -no-outbound-only {name}"
+            f" and run `proconsul federation site -outbound-only=false {name}`"
         )
     return None
 
@@ -111,7 +111,8 @@ def _check_names(
         return Refusal(f"{name} has no mesh gateway that could relay: start one")
     for name in sorted({*request.add_spokes} - {*new.spokes}):
         return Refusal(
-            f"{name} can be a spoke only if other datacenters are the relays: name them, too"
+            f"{name} can be a spoke only if other datacenters are the relays: first name them with"
+            " `proconsul federation relays`"
         )
     return None
 

@@ -249,7 +249,7 @@ class GatewayGroup(Struct, frozen=True):
         suspects = (SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL)
         remedy = self.remedies(suspects, caller)
         if self.is_managed and not is_hub:
-            declare = run("", "federation", "relays", "-outbound-only", self.datacenter)
+            declare = run("", "federation", "site", "-outbound-only", self.datacenter)
             remedy += provided(NO_PORT, at_centre(declare) if is_branch else declare)
         return Failure.at(
             DialStage.SNI,

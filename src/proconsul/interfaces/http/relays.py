@@ -1,4 +1,4 @@
-"""The endpoint of `federation relays`, which Consul does not have."""
+"""The endpoint of `federation relays` and `federation site`, which Consul does not have."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def _respond(api: HttpApi, req: ApiRequest, call: Awaitable[RelaysResponse
         found = await call
     except UnknownMethodError:
         raise HttpError(409, "The servers know no relays: first upgrade them") from None
-    lists = found.relays, found.spokes, found.outbound_only, found.often_offline
+    lists = found.relays, found.spokes, found.outbound_only, found.often_offline, found.branches
     return api.json(req, RelayTopology(*map(list, lists)))
 
 

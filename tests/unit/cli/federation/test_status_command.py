@@ -138,7 +138,7 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
 def test_json_is_the_report_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
     healthy = {**REPORT, "Healthy": True, "Replication": None, "Datacenters": []}
     with agent(healthy) as address:
-        assert status(address, "-json") == 0
+        assert status(address, "-format=json") == 0
         assert json.loads(capsys.readouterr().out) == healthy
         assert status(address) == 0
 
@@ -160,14 +160,14 @@ def test_statuses_of_failure(capsys: pytest.CaptureFixture[str]) -> None:
     assert status(f"{host}:{port}") == 2
     assert status("127.0.0.1:1", "-nope") == 2
     assert main(["federation", "status", "-h"]) == 0
-    assert "-json" in capsys.readouterr().out
+    assert "-format json" in capsys.readouterr().out
 
 
 def test_a_newer_agent_may_add_fields_but_not_change_them(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with agent({**REPORT, "Later": 1}) as address:
-        assert status(address, "-json") == 1
+        assert status(address, "-format=json") == 1
     assert json.loads(capsys.readouterr().out)["Later"] == 1
     with agent({**REPORT, "Healthy": "partly"}) as address:
         assert status(address) == 2

@@ -78,7 +78,7 @@ async def test_an_unreachable_datacenter_keeps_its_servers_with_their_age() -> N
 
 
 @pytest.mark.parametrize(
-    ("datacenter", "command"), [("dc1", "members"), ("dc2", "federation test dc1 dc2")]
+    ("datacenter", "command"), [("dc1", "members"), ("dc2", "mesh why dc:dc1 dc:dc2")]
 )
 async def test_the_remedy_for_a_silent_datacenter_is_a_whole_command(
     datacenter: str, command: str

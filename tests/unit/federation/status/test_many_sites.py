@@ -116,7 +116,7 @@ async def test_a_site_that_only_calls_out_learns_of_the_option() -> None:
     sites.closed = {"shop-004"}
     output = "".join(render(await sites.status("shop-004")))
     assert "-wan-address" in output
-    assert "federation relays -outbound-only shop-004" in output
+    assert "federation site -outbound-only shop-004" in output
 
 
 @pytest.mark.extended

@@ -38,7 +38,7 @@ SILENT = Cause(
     Component.DATACENTER,
     Severity.CRITICAL,
     "A server or a datacenter does not respond.",
-    investigate("`proconsul federation test {home} {datacenter}` shows the hop that fails"),
+    investigate("`proconsul mesh why dc:{home} dc:{datacenter}` shows the hop that fails"),
     follows_from=routes.CUTS,
 )
 CANNOT_PROBE = Cause(

@@ -311,7 +311,7 @@ def _declarations(roles: Roles, request: PromoteRequest) -> Iterator[tuple[str, 
         if target in names:
             yield (
                 f"{target} is declared {flag}, but others have to reach the primary: make it reachable,"
-                f" and run `proconsul federation relays -no-{flag} {target}`",
+                f" and run `proconsul federation site -{flag}=false {target}`",
                 not request.force,
             )
 

@@ -102,6 +102,7 @@ class RelayTopology(GoStruct, frozen=True):
     spokes: list[str]
     outbound_only: list[str]
     often_offline: list[str]
+    branches: list[str]
 
 
 class FederationStateResult(ResultMeta, kw_only=True, frozen=True):

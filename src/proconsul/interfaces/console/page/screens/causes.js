@@ -34,7 +34,7 @@ export function causes({ Causes, Datacenters, State }, detailedMax = DETAILED_MA
   if (Causes.length || ofPeers.length) {
     const total = html`<span class="muted" role="status">${count(Causes.length + ofPeers.length, "cause")}</span>`;
     const shown = Causes.slice(0, CAUSES_MAX).map((each, at) => cause(each, at < detailedMax));
-    const rest = Causes.length > CAUSES_MAX && note("`proconsul federation matrix` lists all causes.");
+    const rest = Causes.length > CAUSES_MAX && note("`proconsul federation status -matrix` lists all causes.");
     return card("Needs attention", [shown, ofPeers.slice(0, CAUSES_MAX), rest], total);
   }
   const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
