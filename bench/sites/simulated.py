@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator
 
 from bench.sites.figure import Figure
+from proconsul.diagnostics.sites.own_site import WAIT_S
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.many_sites import HUB, add_hub, add_sites, mean_usage
 from tests.support.simulation.record_costs import measured, record_of
@@ -22,6 +23,7 @@ SETTLE_S = 140
 """Within this time, unused connections close, and gossip declares absent servers failed."""
 IDLE_S = 300
 """Each blocking query of replication returns once in this time."""
+SCRAPE_S = 15
 CHANGE_S = 20
 OFF_S = 60
 
@@ -39,10 +41,19 @@ class _Run:
         add_sites(self._federation, self._spokes, self._spokes[1::2], self._servers)
         _report("all sites have joined")
 
-    def idle(self, situation: str, seconds: float) -> Iterator[Figure]:
-        self._federation.sleep(SETTLE_S)
+    def _wait(self, seconds: float, *, is_scraped: bool) -> None:
+        until = self._federation.now + seconds
+        while (left_s := until - self._federation.now) > 0.01:
+            if is_scraped:
+                scrape = self._federation.server().http("GET", "/v1/internal/federation/metrics")
+                assert scrape.body.count(b"proconsul_site_up{") == self._sites
+                assert b"} 0" not in scrape.body
+            self._federation.sleep(min(SCRAPE_S, left_s))
+
+    def idle(self, situation: str, seconds: float, *, is_scraped: bool = False) -> Iterator[Figure]:
+        self._wait(SETTLE_S, is_scraped=is_scraped)
         self._meter.take()
-        self._federation.sleep(seconds)
+        self._wait(seconds, is_scraped=is_scraped)
         usages = self._meter.take()
         for kind, names in (("full member", self._spokes[::2]), ("branch", self._spokes[1::2])):
             connections, sizes = mean_usage(usages, names, seconds)
@@ -98,6 +109,7 @@ def measure() -> Iterator[Figure]:
         run = _Run(federation, meter, sites, servers)
         run.build()
         yield from run.idle(f"with {sites} simulated datacenters", IDLE_S)
+        yield from run.idle("while the hub is scraped", WAIT_S, is_scraped=True)
         yield from run.changes()
         run.power_off_a_tenth()
         yield from run.idle("while a tenth of them are off", OFF_S)

@@ -1,8 +1,54 @@
-# Alerts for Prometheus. Add this file to `rule_files`, and scrape every server at
-# /v1/agent/metrics?format=prometheus; that needs `telemetry { prometheus_retention_time }`.
+# Alerts for Prometheus. Add this file to `rule_files`.
+# The first group covers all sites, and needs only the job of `proconsul mesh scrape-config -findings`.
+# The second group is for the servers that you also scrape at /v1/agent/metrics?format=prometheus.
 # Names of gauges have the host's name after "consul_" unless `disable_hostname` is set: the rules take both.
 # tests/e2e/test_alerts.py holds them against a healthy and a broken federation.
 groups:
+  - name: proconsul-sites
+    rules:
+      - alert: ConsulServiceDown
+        expr: max by (site, service) (proconsul_finding{cause=~"service-down|service-missing"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls to {{ $labels.service }} in {{ $labels.site }} find no healthy instance"
+          action: "Run `proconsul federation status {{ $labels.site }}`. It names the machine and the remedy."
+
+      - alert: ConsulSiteSilent
+        expr: max by (site) (proconsul_finding{cause="site-silent"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.site }} does not respond, so its health is unknown"
+          action: "Run `proconsul federation status {{ $labels.site }}`. It names the likely cause."
+
+      - alert: ConsulSiteFault
+        expr: >-
+          max by (site, cause) (
+            proconsul_finding{severity=~"critical|unknown", cause!~"service-down|service-missing|site-silent"}
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.site }} has the fault {{ $labels.cause }}"
+          action: "Run `proconsul federation status {{ $labels.site }}`. It has the reason and the remedy."
+
+      - alert: ConsulSiteWarning
+        expr: max by (site, cause, service) (proconsul_finding{severity="warning"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.site }} has the warning {{ $labels.cause }} {{ $labels.service }}"
+          action: "Run `proconsul federation status {{ $labels.site }}`. It has the reason and the remedy."
+
+      - alert: ConsulFindingsMissing
+        expr: max by (job) (up{job="proconsul-findings"}) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus gets no findings, so the health of all sites is unknown"
+          action: "Run `proconsul status` on the agent that it scrapes, and check the job's token."
+
   - name: proconsul
     rules:
       - alert: ConsulReplicationFails

@@ -15,6 +15,8 @@ import pytest
 from proconsul.dev import proof
 from proconsul.dev.spec import world_spec
 from proconsul.dev.world import World
+from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import proven, settles
 from tests.support import peers
@@ -280,3 +282,23 @@ def test_a_public_certificate_is_reported_once_it_is_due(
         for gauge, value in {"expiry": days_left * 86400, "due": due}.items()
     }
     assert set(re.findall(r"ConsulPublicCertificate(\w+)", _alerts(series, tmp_path))) == alerts
+
+
+def test_each_finding_of_a_site_fires_one_alert_unless_it_is_a_note(tmp_path: Path) -> None:
+    series = {
+        f'proconsul_finding{{site="{cause.id}",cause="{cause.code}",severity="{cause.severity}"}}': [
+            "1"
+        ]
+        * SCRAPES
+        for cause in CAUSES
+    }
+    series['up{job="proconsul-findings"}'] = ["0"] * SCRAPES
+    rules = tmp_path / "rules.yml"
+    rules.write_text(re.sub(r"^ +for: .*\n", "", RULES.read_text(), flags=re.MULTILINE))
+    query = {"expr": "group by (alertname, site) (ALERTS)", "eval_time": f"{SCRAPES - 1}s"}
+    reported = _unexpected(series, [query], [rules], tmp_path)
+    fired = re.findall(r'alertname="(\w+)", site="([\w-]+)"', reported)
+    expected = [cause.id for cause in CAUSES if cause.severity is not Severity.NOTE]
+    assert sorted(site for _, site in fired) == sorted(expected)
+    assert {("ConsulServiceDown", "service-down"), ("ConsulSiteSilent", "site-silent")} < set(fired)
+    assert "ConsulFindingsMissing" in reported

@@ -199,6 +199,8 @@ class Agent:
         )
         self.proxy_problems: Callable[[], dict[str, list[str]]] = dict
         """Returns what the connected Envoys of this node lack, by proxy ID. The xDS server sets it."""
+        self.envoy_versions: Callable[[], set[tuple[int, ...]]] = set
+        """Returns the versions of these Envoys. The xDS server sets it, too."""
         self.traffic = TrafficReporter(
             identity=identity,
             call=core.call,

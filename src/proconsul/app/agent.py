@@ -36,6 +36,7 @@ from proconsul.app.grpc import GrpcInterface
 from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
+from proconsul.app.restart_needs import RestartNeeds
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
 from proconsul.config.load import load_config
@@ -356,6 +357,9 @@ class _Process:
         if config.auto_reload_config:
             watch = partial(reload_when_changed, lambda: self._config, self._reload_logged)
             _ = scope.supervise("auto-reload", watch)
+        if config.agent_ca.enabled:
+            restarts = RestartNeeds(config, lambda: agent.envoy_versions())  # noqa: PLW0108 - xDS replaces it
+            _ = scope.supervise("restart-needs", partial(restarts.publish, agent.core.lan))
         for setting, push in pushes(config.telemetry, self._metrics).items():
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:

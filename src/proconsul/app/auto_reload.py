@@ -17,7 +17,7 @@ LOOK_S = 2.0
 _Seen = dict[Path, tuple[int, int, int]]
 
 
-def _seen(config: AgentConfig) -> _Seen:
+def file_versions(config: AgentConfig) -> _Seen:
     """Time, size and inode of all files that a reload reads. A new version of a file changes one of them."""
     tls = (config.tls, config.tls_https, config.tls_grpc)
     paths = [
@@ -39,10 +39,10 @@ async def reload_when_changed(
     config: Callable[[], AgentConfig], reload: Callable[[], Awaitable[None]]
 ) -> None:
     """Watch for ever. Reload when the files have changed and stay the same for one interval."""
-    known = last = await asyncio.to_thread(_seen, config())
+    known = last = await asyncio.to_thread(file_versions, config())
     while True:
         await asyncio.sleep(LOOK_S)
-        now = await asyncio.to_thread(_seen, config())
+        now = await asyncio.to_thread(file_versions, config())
         if now != known and now == last:
             changed = sorted(
                 str(path) for path in now.keys() | known if now.get(path) != known.get(path)

@@ -6,6 +6,7 @@ Clients do not load this module, since it brings most of the program.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,10 +17,13 @@ from proconsul.app.server import Server
 from proconsul.config.reload import with_reloaded
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SERF_CHECK_ID
+from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.site_report import FindingsRequest
 from proconsul.enrolment.failover import undecided
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
+from proconsul.rpc import methods
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.table import Method, RequestT, ResponseT
@@ -27,6 +31,7 @@ from proconsul.runtime.scope import gather_in_order
 from proconsul.server.config import ServerConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 
 
 class ServerCore:
@@ -129,9 +134,10 @@ class ServerCore:
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
         """Probes all datacenters, and then fetches their reports on peerings."""
         report: FederationStatus
-        report, peering = await gather_in_order(
+        report, peering, services = await gather_in_order(
             self.server.federation_parts.status_reporter.report(token),
             self.server.peering.reporter.report(token, authorizer),
+            self._down_services(token, authorizer),
         )
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
@@ -141,4 +147,14 @@ class ServerCore:
             for name, datacenters, fails_over in undecided(self.server.context)
             if authorizer.service_read(name)
         )
-        return replace(report, namesakes=namesakes).with_peering(peering, *remote)
+        report = replace(report, namesakes=namesakes, services=services)
+        return report.with_peering(peering, *remote)
+
+    async def _down_services(self, token: str, authorizer: Authorizer) -> tuple[FindingRow, ...]:
+        """A recovery token gets none. If the request fails, the probes show why."""
+        request = FindingsRequest(token=token, only_services=True)
+        if authorizer.operator_read():
+            with suppress(ProconsulError):
+                found = await self.server.call(methods.FEDERATION_FINDINGS, request)
+                return tuple(found.about_services())
+        return ()

@@ -12,6 +12,8 @@ from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.compat.capabilities import Capability
+from proconsul.diagnostics.sites.endpoints import site_findings
+from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
 from proconsul.enrolment.endpoints import enrolment
 from proconsul.enrolment.failover import undecided
@@ -103,6 +105,21 @@ def subsystems(
             views=cluster.views,
             snapshots=state.scheduled_snapshots,
             undecided=partial(undecided, context),
+        ),
+        site_findings(
+            SiteParts(
+                context=context,
+                network=network,
+                routes=cluster.routes,
+                views=cluster.views,
+                tls=consensus.tls,
+                tokens=cluster.acl,
+                reporter=federation.status_reporter,
+                recorder=federation.recorder,
+                peering=peers.reporter,
+                snapshots=state.scheduled_snapshots,
+                detoured=federation.detoured,
+            )
         ),
     ]
 

@@ -86,6 +86,7 @@ def start_xds(
     xds.shared.metrics = agent.metrics
     xds.shared.on_decision = partial(_note_decision, agent, local, audit)
     agent.proxy_problems = partial(_local_problems, agent, xds)
+    agent.envoy_versions = partial(_local_versions, agent, xds)
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds
@@ -93,6 +94,11 @@ def start_xds(
 
 def _is_local(agent: Agent, call: GrpcCall) -> bool:
     return go_lower(call.node) in ("", go_lower(agent.settings.identity.node_name))
+
+
+def _local_versions(agent: Agent, xds: XdsServer) -> set[tuple[int, ...]]:
+    streams = xds.shared.versions.items()
+    return {version for call, version in streams if version and _is_local(agent, call)}
 
 
 def _local_problems(agent: Agent, xds: XdsServer) -> dict[str, list[str]]:

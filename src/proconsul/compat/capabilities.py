@@ -97,6 +97,8 @@ class Capability(Flag):
     """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
     WITHDRAWALS = 1 << 38
     """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
+    SITE_FINDINGS = 1 << 39
+    """Reports the findings of sites, and says in gossip whether it needs a restart (ADR 83)."""
 
     @property
     def names(self) -> list[str]:

@@ -46,6 +46,8 @@ ELSEWHERE = {
     "Subscription.Poll",
     "Status.DialBack",
     "Status.Inspect",
+    "Status.Findings",
+    "Federation.Findings",
     "Status.StateDigest",
     "Internal.PeerStreams",
     "Internal.PeeringStatus",

@@ -22,6 +22,7 @@ DIAGNOSES = (
     "federation-status",
     "federation/matrix",
     "federation/history",
+    "federation/findings",
     "federation/servers?dc=dc2",
     "federation/test?from=dc2&to=dc1",
 )
@@ -33,6 +34,7 @@ INVENTORIES = (
     "certificates",
     "mesh/traffic",
     "mesh/metrics",
+    "federation/metrics",
 )
 
 

@@ -24,8 +24,15 @@ def test_a_contact_needs_permission_to_read_the_node(federation: Federation) -> 
     rules = 'operator = "read"\nnode "c2" { policy = "read" }'
     client.put("/v1/acl/policy", {"Name": "c2", "Rules": rules})
     secret = client.put("/v1/acl/token", {"Policies": [{"Name": "c2"}]})["SecretID"]
-    hidden = {"Status": "not-checked", "Address": "", "Version": "", "LastSeen": ""}
+    hidden = {
+        "Status": "not-checked",
+        "Address": "",
+        "Version": "",
+        "LastSeen": "",
+        "Restart": None,
+    }
     shown = hidden | {
+        "Restart": [],
         "Status": "connected",
         "Address": federation["c2"].address,
         "Version": VERSION,
@@ -50,7 +57,10 @@ def test_the_last_contact_follows_a_failure_a_return_and_an_outage(federation: F
 
     failing.power_on()
     federation.until(
-        lambda: contacts(client)["c2"] == contact | {"Status": "connected", "LastSeen": ""}
+        lambda: (
+            contacts(client)["c2"]
+            == contact | {"Status": "connected", "LastSeen": "", "Restart": []}
+        )
     )
     client.run("machines revoke dc2/c2")
     assert contacts(client)["c2"] is None

@@ -58,4 +58,4 @@ def test_only_a_site_that_should_be_there_is_missed(federation: Federation) -> N
     federation.cut_link("dc1", "dc2")
     federation.sleep(20)
     rows = s1.get("/v1/internal/federation-status")["Datacenters"]
-    assert [row.get("Cause") for row in rows] == [None, "no-tunnel", "remote-servers-unreachable"]
+    assert [row.get("Cause") for row in rows] == [None, "site-silent", "remote-servers-unreachable"]

@@ -68,7 +68,7 @@ def test_a_report_of_a_branch_has_no_remedy_and_no_fault_of_others() -> None:
     assert json.loads(report.document) == {
         "Datacenter": "shop1",
         "Fault": "gateway/shop1",
-        "Remedy": "on a server of shop1, run `proconsul federation status`",
+        "Remedy": "run `proconsul federation status shop1` for the remedy",
         "Reason": "the branch shop1 reports \"a?'rm'\"",
         "Promotions": [],
     }

@@ -57,8 +57,8 @@ class FederationParts:
             roles=self.role_exchange,
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
-        detoured = tunnel.locator.detoured if tunnel else ()
-        self.links = LinkMonitor(context, cluster.network.pings, cluster.routes, detoured)
+        self.detoured = tunnel.locator.detoured if tunnel else ()
+        self.links = LinkMonitor(context, cluster.network.pings, cluster.routes, self.detoured)
         self.recorder = Recorder(context, cluster.network, cluster.routes, self.links)
         if tunnel:
             tunnel.on_retire = self.membership_exchange.renew
@@ -74,6 +74,7 @@ class FederationParts:
             standing=cluster.standing,
             unresponsive=self.recorder.silent,
             last_seen=self.recorder.last_seen,
+            has_called_since=self.membership_exchange.has_called_since,
         )
         self.recovery = SnapshotRecovery(context, gossip.lan, self.membership_exchange)
         self.condition = ConditionObserver(

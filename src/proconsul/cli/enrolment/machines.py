@@ -54,7 +54,8 @@ def list_all(parsed: Parsed) -> None:
     """Lists the enrolled machines of all datacenters, including those that were revoked, replaced,
     retired or removed in the last days. With -stale, it works without a leader. It needs
     operator = "read", and node:read for the address, version and last contact, which come from
-    the gossip of each datacenter.
+    the gossip of each datacenter. "Restart" says what is installed but not yet in use: a
+    release or settings, for which the agent has to restart, or an Envoy.
 
     $ proconsul machines list
     """
@@ -78,6 +79,7 @@ def list_all(parsed: Parsed) -> None:
             "State",
             "Address",
             "Version",
+            "Restart",
             "Last contact",
             "Key",
             "Invitation",
@@ -102,6 +104,7 @@ def _cells(row: MachineSummary) -> list[str]:
         row.state,
         contact.address,
         contact.version,
+        "" if contact.restart is None else ",".join(contact.restart) or "no",
         contact.status.replace("-", " ") + since,
         keys,
         row.invitation,

@@ -19,6 +19,7 @@ from proconsul.cli.command import (
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.matrix import show_matrix
+from proconsul.cli.federation.site_findings import show_site, with_remedies
 from proconsul.cli.reports import decode_report, table, topology_lines
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
@@ -35,7 +36,7 @@ from proconsul.federation.status.status_report import (
 )
 from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
 from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
-from proconsul.util.command_errors import error_prefix
+from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
@@ -47,6 +48,7 @@ _DASH = "-"
     ALL_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
+    usage="[options] [SITE]",
     failed=2,
 )
 def show(parsed: Parsed) -> int:
@@ -60,14 +62,23 @@ def show(parsed: Parsed) -> int:
     $ proconsul federation status
     $ proconsul federation status -format json
 
+    With the name of a site, it shows that site's own findings with their remedies, and
+    exits with 1 for a fault. That includes a called service without a healthy instance.
+
+    $ proconsul federation status dc1
+
     With -matrix, it shows the servers, gateways and replication of all datacenters, and the
     round-trip time or the failing hop of each link. The exit status is then 0 if all
     works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
 
     $ proconsul federation status -matrix
     """
+    if parsed["matrix"] and parsed.args:
+        raise UsageError("-matrix shows all sites, and takes no name")
     if parsed["matrix"]:
         return show_matrix(parsed)
+    if parsed.args:
+        return show_site(parsed, connect(parsed))
     with error_prefix("Error querying federation status"):
         document = connect(parsed).federation.status().raw
         report = decode_report(document, FederationStatus)
@@ -141,6 +152,10 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     if report.peering:
         yield from _peers(report.peering)
     yield from map(_namesake, report.namesakes)
+    if report.services:
+        shown = report.services if shows_all else report.services[:TABULATED_MAX]
+        yield f"\nServices without a healthy instance ({len(shown)} of {len(report.services)}):"
+        yield from with_remedies(shown)
 
 
 def _findings(ranked: Sequence[RankedFinding]) -> Iterator[str]:

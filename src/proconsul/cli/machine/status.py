@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import textwrap
+from pathlib import Path
 
 from msgspec import to_builtins
 
 from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result, wants_json
+from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
@@ -15,7 +17,7 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.host.installed import Installed
 from proconsul.host.status.advice import advise, federation_details, problems
 from proconsul.host.status.diagnosis import diagnose
-from proconsul.host.status.observer import observe
+from proconsul.host.status.observer import findings_reader, observe
 from proconsul.host.status.rows import StatusRow
 from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
 from proconsul.util.command_errors import UsageError, error_prefix
@@ -23,7 +25,7 @@ from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
 
 
-@command(JSON_FLAG, DIR_FLAG, failed=2)
+@command(JSON_FLAG, DIR_FLAG, usage="[options] [SITE]", failed=2)
 def show(parsed: Parsed) -> int:
     """Shows this machine's roles, leader, certificate, services, sidecars, links and last
     snapshot, and the next step for anything that is wrong. Run it as root. It needs no
@@ -32,10 +34,13 @@ def show(parsed: Parsed) -> int:
 
     $ proconsul status
     $ proconsul status -format json
+
+    A server also shows the called services that have no healthy instance, in the primary
+    those of all sites. With the name of a site, it shows that site's own findings instead.
     """
-    if parsed.args:
-        raise UsageError("This command takes no arguments")
     directory = directory_of(parsed)
+    if parsed.args:
+        return _show_site(parsed, directory)
     rows = []
     with machine_errors("Error reading this machine"):
         try:
@@ -61,6 +66,17 @@ def show(parsed: Parsed) -> int:
         if machine.config.server and any(row.finding and row.finding.fault for row in rows):
             out(f"For details, run `{federation_details(observed.machine)}`")
     return int(any(row.is_problem for row in rows))
+
+
+def _show_site(parsed: Parsed, directory: Path | None) -> int:
+    with machine_errors("Error reading this machine"):
+        machine = Installed.load(directory)
+    if not machine.config.server:
+        raise UsageError(
+            "Only a server's own tokens may read the findings of a site. Here, run"
+            " `proconsul federation status SITE` with a token"
+        )
+    return show_site(parsed, findings_reader(machine))
 
 
 def _json_row(

@@ -10,13 +10,11 @@ from typing import Any
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.client import calls
 from proconsul.client.settings import ConnectionSettings
-from proconsul.config.goflags import Parsed, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import UsageError
 
-_TOKEN_NOTE = (
-    '    # The token needs service_prefix "" and node_prefix "" with policy = "read".\n'
-    "    # Without ACLs, delete the next line."
-)
+_PROXIES_RULES = 'service_prefix "" and node_prefix "" with policy = "read"'
+_FINDINGS_RULES = 'operator = "read", and service_prefix "" with policy = "read"'
 
 
 @command(
@@ -25,6 +23,7 @@ _TOKEN_NOTE = (
         "The file from which Prometheus reads its ACL token. Empty for no token.",
         "/etc/prometheus/proconsul.token",
     ),
+    bool_flag("findings", "Scrape the findings of all sites, and not the proxies."),
     JSON_FLAG,
     *CLIENT_FLAGS,
 )
@@ -34,6 +33,7 @@ def show(parsed: Parsed) -> None:
     gets the address and the TLS files of this command, but never its token.
 
     $ proconsul mesh scrape-config
+    $ proconsul mesh scrape-config -findings
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")
@@ -43,7 +43,10 @@ def show(parsed: Parsed) -> None:
     if settings.scheme == "https" and settings.ca_path and not settings.ca_file:
         raise UsageError("Prometheus cannot use a directory of CAs: give -ca-file")
     job = _job(settings, parsed["credentials-file"])
-    out_result(parsed, {"scrape_configs": [job]}, "\n".join(_yaml(job)))
+    if parsed["findings"]:
+        job |= {"job_name": "proconsul-findings", "metrics_path": calls.federation.metrics().path}
+    rules = _FINDINGS_RULES if parsed["findings"] else _PROXIES_RULES
+    out_result(parsed, {"scrape_configs": [job]}, "\n".join(_yaml(job, rules)))
 
 
 def _job(settings: ConnectionSettings, token_file: str) -> dict[str, Any]:
@@ -69,7 +72,7 @@ def _job(settings: ConnectionSettings, token_file: str) -> dict[str, Any]:
     return job
 
 
-def _yaml(job: dict[str, Any]) -> Iterator[str]:
+def _yaml(job: dict[str, Any], rules: str) -> Iterator[str]:
     """Yields the lines of the job. The operator's values are quoted as JSON, which is valid YAML."""
     yield "scrape_configs:"
     for key, value in job.items():
@@ -79,7 +82,8 @@ def _yaml(job: dict[str, Any]) -> Iterator[str]:
             yield f"    {key}:"
             yield f"      - targets: {json.dumps(value[0]['targets'])}"
         elif key == "bearer_token_file":
-            yield _TOKEN_NOTE
+            yield f"    # The token needs {rules}."
+            yield "    # Without ACLs, delete the next line."
             yield f"    {key}: {json.dumps(value)}"
         else:
             yield f"    {key}: {value if isinstance(value, str) else json.dumps(value)}"

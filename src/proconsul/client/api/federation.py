@@ -10,6 +10,7 @@ from proconsul.client.call import (
     ApiCall,
     ApiGroup,
     ClientT,
+    as_bytes,
     flag,
     object_body,
     operation,
@@ -350,6 +351,38 @@ class FederationOperations(ApiGroup[ClientT]):
         Permissions: operator:read.
         """
         return ApiCall("GET", "/v1/internal/federation-status", returns="FederationStatus")
+
+    @operation
+    def findings(
+        self, *, site: str | None = None, services: bool = False, follow: bool = False
+    ) -> ApiCall[models.FindingsReport]:
+        """Lists the findings of each site, with the services that have no healthy instance.
+
+        The sites describes the response.
+
+        Permissions: operator:read.
+
+        Args:
+            site: The only datacenter whose findings are needed
+            services: Only services and silent sites are needed
+            follow: The request will be repeated, so sites send changes
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/federation/findings",
+            query={"site": site or None, "services": services or None, "follow": follow or None},
+            returns="FindingsReport",
+        )
+
+    @operation
+    def metrics(self) -> ApiCall[bytes]:
+        """Serves the findings of all sites to Prometheus.
+
+        Its guide lists the metrics.
+
+        Permissions: operator:read.
+        """
+        return ApiCall("GET", "/v1/internal/federation/metrics", returns=as_bytes)
 
     @operation
     def matrix(self) -> ApiCall[models.MatrixReport]:

@@ -323,6 +323,7 @@ class FederationStatus(Model):
     remedies: list[list[models.Step]] = json_field("Remedies")
     peering: models.PeeringReport | None = json_field("Peering")
     namesakes: list[models.NamesakeRow] = json_field("Namesakes")
+    services: list[models.Finding] = json_field("Services")
 
 
 class Finding(Model):
@@ -341,6 +342,13 @@ class Finding(Model):
     steps: list[models.Step] = json_field("Steps")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
+
+
+class FindingsReport(Model):
+    """An object of `federation.findings`."""
+
+    datacenter: str = json_field("Datacenter")
+    sites: list[models.SiteFindings] = json_field("Sites")
 
 
 class FollowPrimaryResult(Model):
@@ -998,6 +1006,16 @@ class ServiceRow(Model):
     instances: dict[str, list[int]] = json_field("Instances")
     unknown: list[str] = json_field("Unknown")
     drained: dict[str, int] = json_field("Drained")
+
+
+class SiteFindings(Model):
+    """An object of `federation.findings`."""
+
+    name: str = json_field("Name")
+    reports: bool = json_field("Reports")
+    severity: str | None = json_field("Severity")
+    findings: list[models.Finding] = json_field("Findings")
+    last_seen: str | None = json_field("LastSeen")
 
 
 class SnapshotProtection(Model):

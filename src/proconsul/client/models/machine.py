@@ -36,6 +36,7 @@ class MachineContact(Model):
     address: str = json_field("Address")
     version: str = json_field("Version")
     last_seen: str = json_field("LastSeen")
+    restart: list[str] = json_field("Restart")
 
 
 class MachineList(Model):

@@ -18,6 +18,10 @@ from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.service_failover import (
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.rules import grant_of
@@ -124,6 +128,20 @@ class DatacenterFacts:
     def entry(self, kind: str, name: str) -> ConfigEntry | None:
         """Returns a config entry, if it exists."""
         return self.entries.get((kind, go_lower(name)))
+
+    def separates(self, service: str, first: str, second: str) -> bool:
+        """Returns True if the name is known to mean different services in two datacenters (ADR 53)."""
+        pair = first, second
+        entry = self.entry(SERVICE_FAILOVER, service) or self.entry(SERVICE_FAILOVER, WILDCARD)
+        if first == second:
+            return False
+        if choices := Choices.of(entry):
+            is_shared = choices.shared is None or choices.shared.issuperset(pair)
+            if not (is_shared or any(map(self.roles.is_branch, pair))):
+                return True
+        if isinstance(entry, ServiceFailoverConfigEntry) and {*pair} & {*(entry.separate or ())}:
+            return True
+        return not all(self.roles.may_serve(name, service) for name in pair)
 
     def instances(self, service: str, *, connect: bool) -> InstanceList:
         """Returns the instances of a service, or with `connect` those that accept its calls in the mesh."""

@@ -7,19 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from proconsul.diagnostics.inventory.facts import Inventory
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.mesh.discovery_chain.nearest import fails_over
+from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.util.gocase import go_lower
 
 Links = Collection[tuple[str, str]]
 
 
 class CutService(GoStruct, frozen=True):
-    """A service at the far end of a link. `remains_in` has healthy instances that the near end reaches."""
+    """A service at the far end of a link. The near end reaches the same service in `remains_in`."""
 
     name: str
     datacenter: str
@@ -69,10 +71,22 @@ def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence
         for name in names or last_known.get(far, ()):
             inventory.check_budget()
             if go_lower(name) not in infrastructure:
-                remaining = [dc.name for dc in others if now.count_healthy(dc, name)]
+                remaining = [
+                    dc.name
+                    for dc in others
+                    if now.count_healthy(dc, name) and _is_same_service(dc, name, far)
+                ]
                 services.append(CutService(name, far, remaining))
     services.sort(key=lambda row: (bool(row.remains_in), row.name, row.datacenter))
     return Impact(services, sorted(calls), inventory.gaps + routes.gaps)
+
+
+def _is_same_service(other: DatacenterFacts, name: str, far: str) -> bool:
+    """A name alone proves nothing, since each shop has its own till. A failover has to join the two."""
+    entries = ChainEntries.of(other.entry, other.roles)
+    resolver = entries.resolver(name)
+    has_failover = fails_over(name, entries) or bool(resolver and resolver.failover)
+    return has_failover and not other.separates(name, far, other.name)
 
 
 def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCall]:

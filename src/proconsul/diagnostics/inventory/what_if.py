@@ -214,7 +214,10 @@ class _Comparison:
         if before == after:
             return []
         remains_in = [
-            other.name for other in self._remaining if self.then.count_healthy(other, name)
+            other.name
+            for other in self._remaining
+            if self.then.count_healthy(other, name)
+            and not other.separates(name, home.name, other.name)
         ]
         if after:
             return [ChangedService(name, home.name, REDUCED, before, after, [], remains_in)]

@@ -19,7 +19,8 @@ from proconsul.domain.federation.remedies import (
     recover_quorum,
     restart_agent,
 )
-from proconsul.federation.status.reports import Probe
+from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
+from proconsul.federation.status.reports import Disk, Probe
 from proconsul.runtime.disk_space import RESERVE_BYTES
 
 DISK_LOW_BYTES = 1 << 30
@@ -62,13 +63,29 @@ def _about_quorum(overview: Overview) -> Iterator[Finding]:
         yield servers.EVEN_VOTERS.found(reason)
 
 
-def _about_snapshots(overview: Overview) -> Iterator[Finding]:
-    if (report := overview.snapshots) is None:
+def missed_snapshots(report: SnapshotsReport | None) -> Iterator[Finding]:
+    """Yields a finding if the scheduled snapshots fail or are overdue."""
+    if report is None:
         return
     if report.failures:
         yield snapshots.FAIL.found(report.reason, remedy=received_remedy(report.remedy))
     elif (report.age_seconds or 0) > 2 * report.interval_seconds + SNAPSHOT_GRACE_S:
         yield snapshots.OVERDUE.found()
+
+
+def low_disk(disk: Disk | None, datacenter: str, node: str) -> Iterator[Finding]:
+    """Yields a finding if a server's disk is nearly full."""
+    # A new snapshot is written before an old one is removed, so a large state needs more space.
+    if disk and disk.free_bytes < max(DISK_LOW_BYTES, disk.raft_bytes):
+        severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else None
+        reason = f"{node} has only {disk.free_bytes >> 20} MiB free in its data directory."
+        yield storage.DISK_LOW.found(reason, datacenter=datacenter, node=node, severity=severity)
+
+
+def _about_snapshots(overview: Overview) -> Iterator[Finding]:
+    if overview.snapshots is None:
+        return
+    yield from missed_snapshots(overview.snapshots)
     if nodes := [row.node for row in overview.servers if row.version and not row.snapshots]:
         reason = f"No snapshots are taken while {' or '.join(nodes)} leads."
         yield snapshots.UNSCHEDULED.found(reason)
@@ -89,7 +106,6 @@ def _about_snapshots(overview: Overview) -> Iterator[Finding]:
 def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
     node = server.node
     raft = server.raft
-    disk = server.disk
     if server.state is State.FAILS:
         yield from _about_silent_server(overview, node)
     elif server.health and not server.health.healthy:
@@ -104,11 +120,7 @@ def _about_server(overview: Overview, server: ServerRow) -> Iterator[Finding]:
     if raft and (unapplied := raft.commit_index - raft.applied_index) > UNAPPLIED_MAX:
         reason = f"{node} has not yet applied {unapplied} committed entries."
         yield servers.APPLY_BEHIND.found(reason, node=node)
-    # A new snapshot is written before an old one is removed, so a large state needs more space.
-    if disk and disk.free_bytes < max(DISK_LOW_BYTES, disk.raft_bytes):
-        severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else None
-        reason = f"{node} has only {disk.free_bytes >> 20} MiB free in its data directory."
-        yield storage.DISK_LOW.found(reason, node=node, severity=severity)
+    yield from low_disk(server.disk, "", node)
 
 
 def _about_silent_server(overview: Overview, node: str) -> Iterator[Finding]:

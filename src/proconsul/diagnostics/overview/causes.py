@@ -283,6 +283,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
         title = f"The link between {place} is broken"
     elif cause_named(own[0].problem.cause) in maintenance.PLANNED:
         title = "A gateway is in maintenance"
+    elif own[0].problem.cause == routes.SITE_SILENT.code:
+        title = f"{place} is silent"
     elif own[0].problem.cause == routes.NO_TUNNEL.code and kind == Component.GATEWAY:
         title = f"{place} has no tunnel"
     elif len(members) > 1:

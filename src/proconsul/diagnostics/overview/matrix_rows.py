@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
+from proconsul.federation.status.silence import SILENCES
 from proconsul.server.replication.replicator import diagnose_replication, token_hint
 
 Evaluation = tuple[State, FindingRow | None]
@@ -126,7 +127,7 @@ def far_gateways(
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
     if not probe.is_cut or probe.reach is ProbeReach.SERVER:
         return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
-    are_gone = probe.cause in (routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code)
+    are_gone = probe.cause in (*SILENCES, routes.SITE_SILENT.code)
     evaluation = (State.FAILS if are_gone else State.UNKNOWN, problem_of(probe))
     last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
     return [gateway_row(gateway, evaluation) for gateway in registered or last]

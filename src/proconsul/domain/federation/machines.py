@@ -28,6 +28,13 @@ NOT_CHECKED = "not-checked"
 DATACENTER_OFFLINE = "datacenter-offline"
 DATACENTER_UNREACHABLE = "datacenter-unreachable"
 
+RESTART_TAG = "restart"
+"""The gossip tag of an agent that needs a restart. It has the reasons, separated by commas."""
+NEW_RELEASE = "release"
+NEW_SETTINGS = "settings"
+NEW_ENVOY = "envoy"
+RESTART_REASONS = NEW_RELEASE, NEW_SETTINGS, NEW_ENVOY
+
 
 class MachineContact(GoStruct, frozen=True):
     """What gossip says of a machine. docs/how-to/machines.md explains each `status`."""
@@ -37,6 +44,8 @@ class MachineContact(GoStruct, frozen=True):
     version: str = ""
     last_seen: str = ""
     """When the machine, or its unreachable datacenter, went away: in RFC 3339, or empty."""
+    restart: tuple[str, ...] | None = None
+    """The `RESTART_REASONS` that apply. None unless it is connected, and its release reports them."""
 
 
 class MachineContacts(GoStruct, frozen=True):

@@ -285,6 +285,12 @@ def look_there(datacenter: str) -> Remedy:
     return (Step(Action.DIAGNOSE, datacenter),)
 
 
+def look_from_here(datacenter: str) -> Remedy:
+    """Returns the remedy for a fault that a reachable datacenter has among its own findings."""
+    command = shlex.join(("proconsul", "federation", "status", datacenter))
+    return (Step(Action.INVESTIGATE, datacenter, note=f"run `{command}` for the remedy"),)
+
+
 def allow_tcp(datacenter: str, source: str, destination: str) -> Remedy:
     """Returns the remedy that opens the firewall in front of `destination`, which is in `datacenter`."""
     return (Step(Action.ALLOW_TCP, datacenter, argv=(source, destination)),)

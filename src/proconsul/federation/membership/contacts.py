@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cluster.versions import version_in
+from proconsul.compat.capabilities import TAG, Capability
 from proconsul.domain.federation import machines as m
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
@@ -22,6 +23,8 @@ async def list_contacts(
     call.authorizer.require("operator:read")
     record = context.membership.current
     members = {member.name.lower(): member for member in gossip.verified_lan.members()}
+    # The tags of a verified server are those of its last verification.
+    hints = {member.name: member.tags.get(m.RESTART_TAG, "") for member in gossip.lan.members()}
     absences_s = gossip.lan.absences_s()
     now_s = context.unix_ns() / 1e9
 
@@ -32,19 +35,22 @@ async def list_contacts(
             name = member.name if member else machine.node
             if call.authorizer.node_read(name):
                 gone_s = now_s - absences_s[name] if name in absences_s else 0
-                contacts[machine.node] = _contact(member, int(gone_s))
+                contacts[machine.node] = _contact(member, int(gone_s), hints.get(name, ""))
         return m.MachineContacts(contacts)
 
     return await compute(collect)
 
 
-def _contact(member: Member | None, gone_s: int) -> m.MachineContact:
+def _contact(member: Member | None, gone_s: int, restart: str) -> m.MachineContact:
     if member is None:
         return m.MachineContact(m.NOT_SEEN)
     version = member.tags.get("proconsul") or f"Consul {version_in(member.tags)}"
+    reports = Capability.SITE_FINDINGS in Capability.from_tag(member.tags.get(TAG, ""))
+    reasons = tuple(reason for reason in m.RESTART_REASONS if reason in restart.split(","))
     return m.MachineContact(
         status=_STATUSES.get(member.status, m.LEFT),
         address=member.address[0],
         version=ascii(version)[1:-1][:VERSION_CHARS_MAX],  # A tag may have any bytes.
         last_seen="" if member.status is MemberStatus.ALIVE else m.format_seconds(gone_s),
+        restart=reasons if reports and member.status is MemberStatus.ALIVE else None,
     )

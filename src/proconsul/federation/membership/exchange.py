@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -24,6 +25,7 @@ from proconsul.federation.membership.partners import PartnerSelection, is_urgent
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_errors import TlsOwnAuthorityError
+from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
@@ -82,6 +84,16 @@ class MembershipExchange:
         self.exchanged_at: dict[str, float] = {}
         """By datacenter: the loop's time of the last exchange in either direction."""
         self._with_other_key: set[str] = set()
+        self._dialled_at: dict[str, float] = {}
+        """By datacenter: the loop's time at which it last opened a connection to us."""
+
+    def has_called_since(self, datacenter: str, pinged_at: float) -> bool:
+        """Returns True if a datacenter still calls, although it last answered a ping at that loop time."""
+        exchanged_at = self.exchanged_at.get(datacenter, -math.inf)
+        # It may have been alive until the next ping was due.
+        has_outlived = exchanged_at > pinged_at + QUIET_S + GREETING_S
+        has_dialled = self._dialled_at.get(datacenter, -math.inf) > pinged_at + 1
+        return (has_outlived or has_dialled) and self._was_heard(datacenter)
 
     def with_other_gossip_key(self) -> set[str]:
         """Returns the datacenters whose recent exchange shows that gossip with them cannot be decrypted."""
@@ -163,6 +175,7 @@ class MembershipExchange:
         connection = ExchangeConnection(self._gate, stream, is_caller=False)
         try:
             await connection.greet(stays=self._has_leader())
+            self._dialled_at[connection.theirs.datacenter] = asyncio.get_running_loop().time()
             self._note_call(connection)
             self._callers[connection] = None
             # A server that is cut off from its leader must not keep the caller from reaching the others.

@@ -22,6 +22,7 @@ from proconsul.federation.status.faults import ROUTING_BANNERS
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
+from proconsul.federation.status.silence import with_likely_cause
 from proconsul.federation.status.status_report import DatacenterRow, FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.runtime.scope import run_concurrently
@@ -92,6 +93,7 @@ class _ProbeRound:
         joined = with_isolation(
             list(self._relays.with_return_routes(rows)), self._server.datacenter
         )
+        joined = [with_likely_cause(row, self._server) for row in joined]
         return tuple(sorted(joined, key=lambda row: row.datacenter))
 
     def _start(self, name: str) -> DatacenterStatus:

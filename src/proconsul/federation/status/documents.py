@@ -150,8 +150,7 @@ async def details(
     standing: Standing,
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
-    data_dir = context.config.state_dir
-    disk = await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
+    disk = await disk_of(context)
     stats = raft.stats()
     intervals = context.metrics.finished(0)
     progress = reports.RaftProgress(
@@ -172,6 +171,12 @@ async def details(
     return reports.ServerDetails(
         VERSION, views.peers().servers or [], progress, disk, charts, snapshots, findings
     )
+
+
+async def disk_of(context: ServerContext) -> reports.Disk | None:
+    """Returns None if the server has no data directory, or if that cannot be read."""
+    data_dir = context.config.state_dir
+    return await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
 
 
 def _disk(directory: Path) -> reports.Disk | None:

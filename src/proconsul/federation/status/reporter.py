@@ -27,7 +27,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.following import RETRY_S, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
-from proconsul.federation.status.coverage import EVERYWHERE, Coverage
+from proconsul.federation.status.coverage import EVERYWHERE, Coverage, neighbours
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -49,6 +49,7 @@ from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.federation.status.health.inspection import Inspector
+    from proconsul.federation.status.reports import Inspection
 
 _INSPECTION = "proconsul.federation.status.health.inspection"
 DIAL_BACK_FRESH_S = 1.0
@@ -70,7 +71,9 @@ class StatusReporter:
         standing: Standing,
         unresponsive: Callable[[], set[str]],
         last_seen: Mapping[str, float],
+        has_called_since: Callable[[str, float], bool],
     ) -> None:
+        self._has_called_since = has_called_since
         self._unresponsive = unresponsive
         self._last_seen = last_seen
         self.standing = standing
@@ -119,10 +122,34 @@ class StatusReporter:
 
     async def inspect(self, request: InspectRequest, _call: Call) -> ServerReport:
         """Returns this server's part in the report of another one."""
-        await load(_INSPECTION)
-        inspection = await self._inspector.inspect(is_quiet=request.is_quiet)
+        inspection = await self.inspection(is_quiet=request.is_quiet)
         inspection = replace(inspection, beliefs=inspection.beliefs.abridged(request))
         return ServerReport(to_json(inspection).decode())
+
+    async def inspection(self, *, is_quiet: bool) -> Inspection:
+        """Returns this server's beliefs and findings. Raises `ProconsulError`."""
+        await load(_INSPECTION)
+        return await self._inspector.inspect(is_quiet=is_quiet)
+
+    def silent_since(self, name: str) -> float | None:
+        """Returns when a spoke that does not respond was last heard, in Unix seconds, or 0 if unknown here.
+
+        It returns None if the site is unlikely to be switched off: it still calls us, or has never worked.
+        """
+        context = self._context
+        roles = context.membership.roles
+        is_spoke = name in roles.topology.spokes or roles.is_branch(name)
+        primary = context.config.identity.primary_datacenter
+        if not is_spoke or name == primary:
+            return None
+        if not neighbours(roles.topology, context.datacenter, primary, {name}):
+            # We never hear from it. But a site without an open port cannot have a wrong address.
+            return 0.0 if name in roles.outbound_only else None
+        if not (seen_s := self._last_seen.get(name)):
+            return None
+        silence_s = context.unix_ns() / 1e9 - seen_s
+        now = asyncio.get_running_loop().time()
+        return None if self._has_called_since(name, now - silence_s) else seen_s
 
     @cached_property
     def _inspector(self) -> Inspector:
@@ -204,6 +231,7 @@ class StatusReporter:
             often_offline=context.membership.roles.often_offline,
             unresponsive=self._unresponsive(),
             last_seen=self._last_seen,
+            silent_since=self.silent_since,
         )
 
     def _servers(self) -> Iterator[WanServer]:

@@ -52,6 +52,7 @@ _IF_USED = (
     "peering",
     "peer",
     "namesakes",
+    "services",
 )
 
 
@@ -163,6 +164,8 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     """The peers of all datacenters. None if no datacenter has or names any."""
     namesakes: tuple[NamesakeRow, ...] = ()
     """These are warnings, which do not make the report unhealthy."""
+    services: tuple[FindingRow, ...] = ()
+    """The services without a healthy instance. The federation is healthy despite them."""
 
     def with_certificates(self, rows: tuple[CertificateRow, ...], now_s: float) -> FederationStatus:
         """Returns the report with the server's certificates. An expired one makes it unhealthy."""

@@ -84,6 +84,8 @@ class Vantage:
     """The neighbours that have not answered the history's last ping."""
     last_seen: Mapping[str, float] = field(default_factory=dict)
     """When each neighbour last answered one, in Unix seconds."""
+    silent_since: Callable[[str], float | None] = lambda _name: None
+    """Returns the result of `StatusReporter.silent_since`."""
 
     @property
     def is_branch(self) -> bool:

@@ -75,6 +75,6 @@ def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
     if finding.cause is routes.NO_TUNNEL:
         return finding.fault.partition("/")[2] == machine.datacenter
     return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
-        finding.cause is routes.REMOTE_GATEWAY_UNREACHABLE
+        finding.cause in (routes.REMOTE_GATEWAY_UNREACHABLE, routes.SITE_SILENT)
         and finding.datacenter == machine.datacenter
     )

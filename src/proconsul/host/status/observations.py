@@ -10,6 +10,7 @@ from proconsul.client.models import AgentCheck, AgentMember, AgentService, Servi
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
@@ -138,6 +139,8 @@ class MachineObservations:
     registrations: ObservedRegistrations | Unobserved
     links: ObservedLinks | Unobserved
     services: Sequence[ObservedService] = ()
+    sites: FindingsReport | Unobserved | None = None
+    """The services without a healthy instance. None on a client, and without a leader."""
     edge: EdgeReport | Unobserved | None = None
     """None if API gateways do not concern this machine."""
     snapshots: Overview | list[Path] | Unobserved | None = None

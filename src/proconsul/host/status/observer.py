@@ -16,6 +16,7 @@ from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.types import API_GATEWAY
+from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.domain.mesh.source_names import with_datacenter
@@ -70,9 +71,15 @@ def observe(machine: Installed) -> MachineObservations:
         registrations=registrations,
         edge=_attempt(partial(observer.edge, registrations, links)),
         links=links,
+        sites=_attempt(partial(observer.sites, links)) if machine.config.server else None,
         services=[observer.service(service, cut) for service in added],
         snapshots=_attempt(observer.servers) if machine.config.snapshot_agent.enabled else None,
     )
+
+
+def findings_reader(machine: Installed) -> Client:
+    """Returns a client with the one token of a server that reads both `operator` and all services."""
+    return machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
 
 
 def to_report(response: Model, kind: type[T]) -> T:
@@ -88,6 +95,14 @@ def _attempt(request: Callable[[], T]) -> T | Unobserved:
         return request()
     except ApiError as error:
         return Unobserved(error.body or str(error))
+
+
+def _is_primary(links: ObservedLinks | Unobserved) -> bool:
+    """Returns True on a server of the primary."""
+    status = None if isinstance(links, Unobserved) else links.probes
+    return isinstance(status, FederationStatus) and any(
+        row.local and row.primary for row in status.datacenters
+    )
 
 
 def _snapshot_files(machine: Installed, otherwise: Unobserved) -> list[Path] | Unobserved | None:
@@ -131,6 +146,12 @@ class _AgentObserver:
         client = self._machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
         return to_report(client.federation.servers(), Overview)
 
+    def sites(self, links: ObservedLinks | Unobserved) -> FindingsReport:
+        """The primary's servers report on all sites, and others on their own."""
+        site = None if _is_primary(links) else self._machine.config.datacenter
+        response = findings_reader(self._machine).federation.findings(site=site, services=True)
+        return to_report(response, FindingsReport)
+
     def edge(
         self, registrations: ObservedRegistrations | Unobserved, links: ObservedLinks | Unobserved
     ) -> EdgeReport | None:
@@ -142,10 +163,7 @@ class _AgentObserver:
             config.server or any(row.kind == API_GATEWAY for row in registrations.services.values())
         ):
             return None
-        status = None if isinstance(links, Unobserved) else links.probes
-        is_primary = isinstance(status, FederationStatus) and any(
-            row.local and row.primary for row in status.datacenters
-        )
+        is_primary = _is_primary(links)
         response = self._reader(LINKS_S).mesh.edge(dc=None if is_primary else config.datacenter)
         report = to_report(response, EdgeReport)
         is_relevant = is_primary or report.gaps or any(row.instances for row in report.gateways)

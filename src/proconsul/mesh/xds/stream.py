@@ -82,6 +82,8 @@ class SharedStreamState:
         """Gets a proxy's call and the denial, which is "" if the proxy is admitted."""
         self.subscriptions: dict[GrpcCall, Subscriptions] = {}
         """The state of each stream that has named its proxy."""
+        self.versions: dict[GrpcCall, tuple[int, ...]] = {}
+        """The version of Envoy on each of these streams. It is empty if it is unknown."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -164,6 +166,7 @@ class XdsStream:
         self._call.node = proxy.node
         log.info("proxy %s connected", self._proxy_id)
         self._shared.subscriptions[self._call] = self._subscriptions
+        self._shared.versions[self._call] = proxy.envoy.version
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
@@ -173,7 +176,7 @@ class XdsStream:
                 del first  # it may have megabytes
                 await self._send()
         finally:
-            del self._shared.subscriptions[self._call]
+            del self._shared.subscriptions[self._call], self._shared.versions[self._call]
             status, reason = self._end or (Status.OK, "")
             log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
         if status is not Status.OK:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
+from proconsul.domain.diagnosis import site_report as sr
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
@@ -50,6 +52,10 @@ INTERNAL_SERVER_DETAILS = Method("Internal.ServerDetails",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
 STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Routing.HERE,
     access=Access.SERVERS, is_rate_limited=False, needs_state=False)
+STATUS_FINDINGS = Method("Status.Findings", sr.SiteReportRequest, sr.SiteReport, Routing.HERE,
+    access=Access.SERVERS, is_synchronous=False, is_rate_limited=False, needs_state=False)
+FEDERATION_FINDINGS = Method("Federation.Findings", sr.FindingsRequest, sr.FindingsReport, Routing.HERE,
+    capability=Capability.SITE_FINDINGS, is_synchronous=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True, is_protected=False)

@@ -17,14 +17,17 @@ from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
 from proconsul.domain.diagnosis.findings import Component, declared_in
 from proconsul.domain.diagnosis.route_cause import Side
+from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.enrolment.agent_ca import Progress
 from proconsul.domain.federation.branch_rows import MACHINES_MAX
-from proconsul.domain.federation.remedies import look_there, remedy_text
+from proconsul.domain.federation.machines import RESTART_REASONS, MachineContact, MachineContacts
+from proconsul.domain.federation.remedies import look_from_here, look_there, remedy_text
 from proconsul.domain.federation.states import ServerReport
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.rpc.to_branch.findings import checked_site_report, quoted_reason
 from proconsul.util.errors import WireError
-from proconsul.util.printable import plain_name, plain_text
+from proconsul.util.printable import NAME_CHARS_MAX, plain_name, plain_text
 
 DOCUMENT_BYTES_MAX = 1 << 20
 ROWS_MAX = 40
@@ -49,7 +52,11 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
     if method is methods.STATUS_LEADER:
         return plain_name(response)
     if method is methods.MACHINES_WITHDRAW:
-        return response and _quoted(branch, response)
+        return response and quoted_reason(branch, response)
+    if isinstance(response, SiteReport):
+        return checked_site_report(response, branch)
+    if isinstance(response, MachineContacts):
+        return _checked_contacts(response)
     if isinstance(response, Progress):
         return _checked_progress(response)
     if method is methods.OPERATOR_RAFT_GET_CONFIGURATION:
@@ -75,8 +82,18 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
     return ServerReport(msgspec.json.encode(rewriter.rewrite("", document, 0)).decode())
 
 
-def _quoted(branch: str, reason: str) -> str:
-    return f'the branch {branch} reports "{plain_text(reason)}"'
+def _checked_contacts(response: MachineContacts) -> MachineContacts:
+    def checked(contact: MachineContact) -> MachineContact:
+        return MachineContact(
+            plain_name(contact.status),
+            plain_name(contact.address),
+            plain_text(contact.version)[:NAME_CHARS_MAX],
+            plain_name(contact.last_seen),
+            contact.restart
+            and tuple(reason for reason in RESTART_REASONS if reason in contact.restart),
+        )
+
+    return MachineContacts({node: checked(row) for node, row in response.by_node.items()})
 
 
 def _checked_progress(progress: Progress) -> Progress:
@@ -93,9 +110,10 @@ def _checked_progress(progress: Progress) -> Progress:
 class _Rewriter:
     def __init__(self, method: Method, branch: str) -> None:
         self._branch = branch
+        remedy = look_from_here(branch) if method is methods.STATUS_INSPECT else look_there(branch)
         self._replacements: dict[str, object] = {
-            "Remedy": remedy_text(look_there(branch)),
-            "Steps": look_there(branch),
+            "Remedy": remedy_text(remedy),
+            "Steps": remedy,
             "LastError": f"{branch} reports an error",  # The text would select a remedy.
             "Promotions": (),
             "Offline": False,
@@ -129,7 +147,7 @@ class _Rewriter:
 
     def _string(self, key: str, value: str) -> str:
         if key == "Reason":
-            return _quoted(self._branch, value)
+            return quoted_reason(self._branch, value)
         if key == "Fault":
             component = value.partition("/")[0]
             is_part = component in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE)

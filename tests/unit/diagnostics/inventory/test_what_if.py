@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.diagnostics.inventory.calls import calls
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.inventory.impact import impact
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError, what_if
 from proconsul.domain.acl.authorizer import AllowAll
@@ -323,3 +324,24 @@ def test_a_datacenter_without_a_choice_does_not_fail_over(
     facts.fill((), [Choices(frozenset(shared)).entry("db", shared)], (), ())
     routes = federation.without(datacenters="dc1").routes
     assert any("shop" in route.callers for route in routes) == fails_over
+
+
+@pytest.mark.parametrize(
+    ("entry", "is_branch", "remains_in"),
+    [
+        (None, False, []),
+        ({"Mode": "nearest"}, False, ["dc2"]),
+        ({"Mode": "nearest"}, True, []),
+        ({"Mode": "nearest", "Separate": ["dc1"]}, False, []),
+        ({"Mode": "nearest", "Separate": ["dc2"]}, False, []),
+    ],
+)
+def test_a_namesake_does_not_make_a_cut_service_available(
+    federation: Federation, entry: dict[str, Any] | None, is_branch: bool, remains_in: list[str]
+) -> None:
+    if entry:
+        federation.configure("service-failover", "api", **entry)
+    for facts in federation.facts.values() if is_branch else ():
+        facts.roles = facts.roles.with_branch("dc1")
+    (service,) = impact(federation.inventory, {("dc3", "dc1")}, {}).services
+    assert service.remains_in == remains_in

@@ -114,6 +114,7 @@ class Looker:
             "often_offline": frozenset(),
             "unresponsive": (),
             "last_seen": {},
+            "silent_since": lambda _: None,
             "send": None,
             "is_quiet": False,
             "beliefs": lambda: Beliefs(self.datacenter, self.node, self.primary_datacenter),

@@ -40,6 +40,7 @@ _DEAD_GATEWAY = (
     routes.GATEWAY_REFUSED,
     routes.GATEWAY_SILENT,
     routes.REMOTE_GATEWAY_UNREACHABLE,
+    routes.SITE_SILENT,
 )
 
 AUTHORITY_INVALID = Cause(
@@ -203,6 +204,13 @@ UNCHECKED = Cause(
     "A server or the leader did not report on its health.",
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
+)
+SITE_UNREPORTED = Cause(
+    "site-unreported",
+    Component.DATACENTER,
+    Severity.UNKNOWN,
+    "A site responds, but does not report its findings.",
+    investigate("upgrade the servers of {datacenter}, or monitor them directly"),
 )
 BRANCH_REPORTS = Cause(
     "branch-reports",

@@ -211,6 +211,16 @@ NO_TUNNEL = RouteCause(
     ),
     part="tunnel",
 )
+SITE_SILENT = RouteCause(
+    "site-silent",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "A site neither responds nor calls. Most likely it has no power, or no connection to the internet.",
+    investigate(
+        "ask somebody at {datacenter} to check the power and the network of {machines}. The site"
+        " then reconnects by itself"
+    ),
+)
 TUNNELS_UNSUPPORTED = RouteCause(
     "tunnels-unsupported",
     Component.GATEWAY,
@@ -242,7 +252,11 @@ OFFLINE = RouteCause(
     Component.DATACENTER,
     Severity.NOTE,
     "An often-offline datacenter is away. That is no fault, but calls to it fail.",
-    wait("it reconnects by itself") + provided("it should be online", look_there(DATACENTER)),
+    wait("it reconnects by itself")
+    + provided(
+        "it should be online",
+        investigate("ask somebody at {datacenter} to check its power and its network"),
+    ),
 )
 REMOTE_SERVERS_UNREACHABLE = RouteCause(
     "remote-servers-unreachable",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http import federation, ui
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
@@ -36,6 +37,37 @@ OPERATIONS = (
         acl_note="A server also accepts its `agent_recovery` token.",
         traits=Trait.IGNORES_NAMESPACE,
         returns=Deferred("proconsul.federation.status.status_report", "FederationStatus"),
+    ),
+    ApiOperation(
+        id="federation.findings",
+        route="GET /v1/internal/federation/findings",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.findings", "list_all"),
+        cost=Cost.EVERYBODY,
+        description=(
+            "Lists the findings of each site, with the services that have no healthy instance. "
+            "[The sites](federation-api.md#the-sites) describes the response."
+        ),
+        needs=["operator:read"],
+        acl_note="It names only the services that the token may read.",
+        parameters=[
+            QueryParameter("site", str, "The only datacenter whose findings are needed"),
+            QueryParameter("services", bool, "Only services and silent sites are needed"),
+            QueryParameter("follow", bool, "The request will be repeated, so sites send changes"),
+        ],
+        returns=FindingsReport,
+    ),
+    ApiOperation(
+        id="federation.metrics",
+        route="GET /v1/internal/federation/metrics",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.findings", "metrics"),
+        cost=Cost.EVERYBODY,
+        description=(
+            "Serves the findings of all sites to Prometheus. "
+            "[Its guide](../how-to/operating.md#monitor-it) lists the metrics."
+        ),
+        needs=["operator:read"],
+        acl_note="It names only the services that the token may read.",
+        returns=TEXT,
     ),
     ApiOperation(
         id="federation.matrix",

@@ -57,6 +57,12 @@ async def edge_warnings(context: ServerContext) -> list[Finding]:
     ]
 
 
+async def published_backends(context: ServerContext) -> list[tuple[str, str]]:
+    """Returns each API gateway that runs in this datacenter, with each of its backends."""
+    summary = await compute(_summarize, await _read_state(context), None)
+    return [(row.name, name) for row in summary.gateways if row.instances for name in row.backends]
+
+
 async def _describe(context: ServerContext, query: EdgeQuery, call: Call) -> EdgeSummary:
     if not call.authorizer.reads_whole_catalog():
         raise PermissionDeniedError("the token needs service:read and node:read on all names")

@@ -1,0 +1,39 @@
+"""Prints the findings of one site, for `status SITE` and `federation status SITE`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from proconsul.cli.command import out_result
+from proconsul.cli.reports import decode_report, only_argument
+from proconsul.client import Client
+from proconsul.config.goflags import Parsed
+from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.site_report import FindingsReport, SiteFindings
+from proconsul.util.command_errors import error_prefix
+from proconsul.util.printable import printable
+
+
+def show_site(parsed: Parsed, client: Client) -> int:
+    """Prints the findings of the site that the argument names. Returns 1 if one of them is a fault."""
+    name = only_argument(parsed, "site")
+    with error_prefix("Error querying the site"):
+        document = client.federation.findings(site=name).raw
+        (site,) = decode_report(document, FindingsReport).sites
+    out_result(parsed, document, "\n".join(_lines(site)))
+    return int(bool(site.severity and site.severity.is_fault))
+
+
+def _lines(site: SiteFindings) -> Iterator[str]:
+    if site.findings:
+        yield f"{site.name}:"
+        yield from with_remedies(site.findings)
+    else:
+        yield f"{site.name} reports no fault of its servers, machines or services."
+
+
+def with_remedies(rows: Iterable[FindingRow]) -> Iterator[str]:
+    """Yields two indented lines for each finding, and one more for each alternative of its remedy."""
+    for row in rows:
+        yield f"  {row.severity} ({printable(row.cause)}): {printable(row.reason)}"
+        yield f"  what to do: {printable(row.remedy)}".replace(". If ", ".\n    If ")

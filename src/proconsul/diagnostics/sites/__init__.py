@@ -1,0 +1,1 @@
+"""The findings of all sites, which one server collects for Prometheus, `status` and the console (ADR 83)."""

@@ -1,0 +1,121 @@
+"""Finds the services that are down by comparing the reports of all sites. There is no I/O here.
+
+A finding is at a site only if that site has reported the dead instances or the failing call. So a branch
+cannot invent a fault of another site.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from proconsul.domain.diagnosis.causes import services
+from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
+from proconsul.domain.federation.remedies import investigate
+from proconsul.util.gocase import go_lower
+
+_PLACE = "{node} in {datacenter}"
+_EVIDENCE: dict[str, tuple[str, str]] = {
+    FailedPart.SIDECAR: (f"the sidecar on {_PLACE} fails its check", "restart the sidecar of {name} on"),
+    FailedPart.NODE: (f"the machine {_PLACE} is off, or fails a check", "start or repair the machine"),
+    FailedPart.MAINTENANCE: (f"it is in maintenance on {_PLACE}", "end the maintenance of {name} on"),
+}  # fmt: skip
+"""The state of an instance, and the beginning of its remedy, unless the application itself fails."""
+
+
+class Outage(NamedTuple):
+    """A finding about a service, before the reader's permissions are applied."""
+
+    cause: Cause
+    site: str
+    service: str
+    down: DownService | None = None
+    caller_site: str = ""
+    caller: str = ""
+
+    def finding(self, may_read: Callable[[str, str], bool]) -> Finding:
+        """Returns the finding without the names for which `may_read(site, service)` is False."""
+        site = self.site
+        if not may_read(site, self.service):
+            reason = f"a service that the token may not read has no healthy instance in {site}"
+            remedy = investigate("ask again with a global token that reads all services")
+            return self.cause.found(reason, datacenter=site, remedy=remedy)
+        caller = self.caller if self.caller and may_read(self.caller_site, self.caller) else ""
+        calls = f"calls from {caller} in {self.caller_site}" if caller else "its calls"
+        if self.down is None:
+            return self.cause.found(
+                f"{self.service} has no instance that can take {calls}",
+                datacenter=site,
+                service=self.service,
+                values={"source": caller},
+            )
+        node = self.down.node
+        names = {"node": node, "datacenter": site, "name": self.service}
+        state, action = _EVIDENCE.get(self.down.part, (f"its check on {_PLACE} fails", ""))
+        effect = {
+            services.DOWN: f", so {calls} fail",
+            services.FAILED_OVER: f", so {calls} fail over",
+        }
+        count = self.down.instances
+        lack = f"none of the {count} instances of {self.service} is healthy"
+        lack = lack if count > 1 else f"{self.service} has no healthy instance"
+        return self.cause.found(
+            f"{lack}{effect.get(self.cause, '')}: {state.format_map(names)}",
+            datacenter=site,
+            node=node,
+            service=self.service,
+            remedy=investigate(f"{action} {_PLACE}".format_map(names)) if action else None,
+        )
+
+
+def find_outages(
+    reports: Mapping[str, SiteReport], unchecked: Callable[[str], bool], silent: Collection[str]
+) -> list[Outage]:
+    """Returns one outage for each dead service of a site, and one for each that its calls do not find.
+
+    `unchecked(name)` is True for a datacenter that may exist. If it has no report, it may take the calls,
+    unless it is `silent`. A silent one has its own finding, so no service counts as missing there.
+    """
+    down = {
+        (site, go_lower(row.name)): row for site, report in reports.items() for row in report.down
+    }
+    serving = {
+        site: frozenset(report.serving)
+        for site, report in reports.items()
+        if report.serving is not None
+    }
+
+    def may_serve(site: str, service: str) -> bool:
+        if site in serving:
+            return service in serving[site]
+        return (site, service) not in down and site not in silent and unchecked(site)
+
+    def of_path(site: str, path: CallPath) -> Iterator[Outage]:
+        remote = [target for target in path.targets if target[0] != site]
+        works = path.has_fallback or any(may_serve(*target) for target in remote)
+        dead = [target for target in path.targets if target in down]
+        for target in dead:
+            row = down[target]
+            if not (works and row.part == FailedPart.MAINTENANCE):
+                cause = services.FAILED_OVER if works else services.DOWN
+                yield Outage(cause, target[0], row.name, row, site, path.caller)
+        if path.caller and not (works or dead or any(name in silent for name, _ in remote)):
+            yield Outage(services.MISSING, site, path.service, None, site, path.caller)
+
+    found = [
+        outage
+        for site, report in sorted(reports.items())
+        for path in report.paths
+        for outage in of_path(site, path)
+    ]
+    found.sort(key=lambda outage: (outage.cause.severity.rank, not outage.caller))
+    found += (
+        Outage(services.UNHEALTHY, site, row.name, row)
+        for (site, _), row in down.items()
+        if row.part != FailedPart.MAINTENANCE
+    )
+    first: dict[tuple[str, str, bool], Outage] = {}
+    for outage in found:
+        first.setdefault((outage.site, go_lower(outage.service), outage.down is None), outage)
+    return list(first.values())

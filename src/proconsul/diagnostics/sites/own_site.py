@@ -1,0 +1,228 @@
+"""`Status.Findings`: the report of this server's datacenter. Any server makes it, also without a leader.
+
+It works only while somebody asks, and sends nothing to other datacenters unless there is a fault.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from proconsul.agent.certificates import CertificateWatch, agent_certificate, mesh_certificates
+from proconsul.compat.capabilities import Capability
+from proconsul.diagnostics.inventory.facts import DatacenterFacts
+from proconsul.diagnostics.overview.advice import low_disk, missed_snapshots
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.diagnostics.sites.services import summarise_services
+from proconsul.domain.acl.authorizer import EVERYTHING
+from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.nearest import RANKING
+from proconsul.domain.catalog.types import API_GATEWAY
+from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.site_report import (
+    BRANCH_LIMITS,
+    MEMBER_LIMITS,
+    SiteReport,
+    SiteReportRequest,
+)
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.mesh.config_entries.kinds import PROXY_DEFAULTS
+from proconsul.federation.status.documents import disk_of
+from proconsul.mesh.edge.inspection.endpoints import published_backends
+from proconsul.rpc import methods
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scope import gather_in_order, run_concurrently
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import compute
+from proconsul.state.catalog.queries import CatalogQueries
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import run_to_completion
+
+WAIT_S = 900.0
+"""How long a call blocks while nothing changes."""
+LOOK_S = 2.0
+CPU_SHARE_MAX = 0.05
+"""A large catalog is summarised less often."""
+INSPECTION_S = 30.0
+MACHINES_PER_S_MAX = 2.0
+"""An inspection costs each machine a TLS handshake, so a large datacenter is inspected less often."""
+SERVER_S = 5.0
+
+
+class OwnSite:
+    """All callers share the work."""
+
+    def __init__(self, parts: SiteParts) -> None:
+        context = parts.context
+        self._parts = parts
+        self._context = context
+        self._clock = asyncio.get_running_loop().time
+        self._certificates = CertificateWatch(Metrics())  # The agent's own watch has the gauges.
+        self._certificates.uses += agent_certificate(parts.tls)
+        self._certificates.uses += mesh_certificates(context.config.identity, context.store.connect)
+        self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
+        self._summary = SiteReport()
+        self._summarised: object = None
+        """The versions of the data from which `_summary` was made."""
+        self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
+        self._inspected: object = None
+
+    async def respond(self, request: SiteReportRequest) -> SiteReport:
+        """Returns the report, with an index once it has another one or after `WAIT_S`."""
+        config = self._context.config
+        if request.only_server:
+            return SiteReport(findings=tuple(map(FindingRow.of, await self._of_this_server())))
+        if config.acl.enabled and not config.verifies_calling_servers:
+            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        return await self.report(request)
+
+    async def report(self, request: SiteReportRequest) -> SiteReport:
+        """Does the same as `respond` for this server itself, which needs no permission."""
+        deadline = self._clock() + WAIT_S
+        while True:
+            report = await self._current(request)
+            if report.index != request.min_query_index or self._clock() >= deadline:
+                return report
+            await asyncio.sleep(LOOK_S)
+
+    async def _current(self, request: SiteReportRequest) -> SiteReport:
+        context = self._context
+        findings: tuple[FindingRow, ...] = ()
+        if not request.only_services:
+            machines = self._parts.network.gossip.lan.member_count()
+            interval_s = max(INSPECTION_S, machines / MACHINES_PER_S_MAX)
+            is_same = request.min_query_index and self._inspected == self._parts.routes.leader()
+            self._health.fresh_s = interval_s if is_same else 0.0
+            findings = await self._health
+        report = replace(
+            await self._services,
+            findings=findings,
+            default_allow=context.config.acl.allows_by_default,
+        )
+        return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
+
+    async def _summarise(self) -> SiteReport:
+        """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""
+        context = self._context
+        store = context.store
+        ranking = store.metadata.get(RANKING).value or []
+        versions = (
+            id(store.tables),  # A restore replaces them.
+            [run_to_completion(row.service_dump(readable=False)).index for row in self._catalogs()],
+            store.config_entries.all(PROXY_DEFAULTS).index,  # It is that of all kinds.
+            store.intentions.version().index,
+            store.queries.all().index,
+            {neighbor.datacenter for neighbor in ranking},
+            context.membership.roles,
+        )
+        if versions != self._summarised:
+            started = self._clock()
+            facts = DatacenterFacts(
+                context.datacenter, ranking=ranking, roles=context.membership.roles
+            )
+            facts.nearest = sorted({*self._parts.network.router.datacenters()} - {facts.name})
+            await self._fill(facts)
+            allows = context.config.acl.allows_calls_by_default
+            self._summary = await compute(lambda: summarise_services(facts, default_allows=allows))
+            self._summarised = versions
+            spent_s = self._clock() - started
+            self._services.fresh_s = (
+                spent_s / CPU_SHARE_MAX if spent_s > LOOK_S * CPU_SHARE_MAX else 0.0
+            )
+        if self._parts.routes.heard_from_leader():
+            return self._summary
+        return replace(self._summary, serving=None)
+
+    def _catalogs(self) -> list[CatalogQueries]:
+        """Returns our own catalog, and those that were imported from peers."""
+        store = self._context.store
+        return [store.catalog, *(store.catalog_of(row.name) for row in store.peerings.all().value)]
+
+    async def _fill(self, facts: DatacenterFacts) -> None:
+        store = self._context.store
+        instances = []
+        for catalog in self._catalogs():
+            instances += (await run_steps(catalog.service_dump())).value
+        entries = store.config_entries.all().value
+        intentions = (await run_steps(store.intentions.all())).value.all
+        await compute(facts.fill, instances, entries, store.queries.all().value, intentions)
+        if API_GATEWAY in facts.kinds:
+            facts.published = await published_backends(self._context)
+
+    async def _inspect(self) -> tuple[FindingRow, ...]:
+        """Returns the findings of all servers, the most urgent first."""
+        parts = self._parts
+        self._inspected = parts.routes.leader()
+        nodes = {peer.node for peer in parts.views.peers().servers or ()}
+        nodes.discard(self._context.config.identity.node_name)
+        own, others = await gather_in_order(
+            self._of_this_server(), run_concurrently("servers", map(self._of_server, sorted(nodes)))
+        )
+        found: list[Finding] = [*own, *(finding for theirs in others for finding in theirs)]
+        if parts.routes.leader() is None:
+            found.append(routes.NO_LEADER.found(datacenter=self._context.datacenter))
+        distinct = {(row.cause, row.node, row.reason): row for row in found}
+        return tuple(
+            map(FindingRow.of, sorted(distinct.values(), key=lambda row: row.severity.rank))
+        )
+
+    async def _of_server(self, node: str) -> list[Finding]:
+        here = self._context.datacenter
+        known = (row for row in self._parts.network.router.servers(here) if row.node == node)
+        reason = f"the server {node} does not respond"
+        if server := next(known, None):
+            body = encode(SiteReportRequest(only_server=True))
+            try:
+                if not server.has(Capability.SITE_FINDINGS):
+                    raise UnknownMethodError(methods.STATUS_FINDINGS.name)
+                response = await self._parts.routes.send(
+                    server.destination, methods.STATUS_FINDINGS.name, body, self._clock() + SERVER_S
+                )
+                return [received(row, here) for row in decode(response, SiteReport).findings]
+            except UnknownMethodError:
+                reason = f"the server {node} is too old to report on its health"
+                remedy = investigate(f"upgrade proconsul on {node}")
+                return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
+            except (ProconsulError, TimeoutError) as error:
+                reason += f": {str(error) or 'timeout'}"
+        return [routes.SERVER_UNREACHABLE.found(reason, datacenter=here, node=node)]
+
+    async def _of_this_server(self) -> list[Finding]:
+        parts = self._parts
+        context = self._context
+        here = context.datacenter
+        node = context.config.identity.node_name
+        inspection = await parts.reporter.inspection(is_quiet=False)
+        found = [row.finding(here) for row in inspection.findings]
+        for row in inspection.warnings:
+            finding = row.finding(here)
+            is_lowered = finding.severity.is_fault
+            found.append(replace(finding, severity=Severity.WARNING) if is_lowered else finding)
+        found += low_disk(await disk_of(context), here, node)
+        await self._certificates.look()
+        for certificate in self._certificates.report():
+            if certificate.problem:
+                found.append(replace(received(certificate.problem, here), node=node))
+        found += self._detours()
+        if context.is_leader:
+            found += missed_snapshots(parts.snapshots.report())
+            found += (await parts.peering.report("", EVERYTHING)).findings()
+        return found
+
+    def _detours(self) -> Iterator[Finding]:
+        for name in sorted(self._parts.detoured):
+            yield routes.DETOUR.found(
+                f"calls to {name} take a detour through a relay",
+                remedy=investigate(f"repair the link from {self._context.datacenter} to {name}"),
+            )
+
+
+def received(row: FindingRow, site: str) -> Finding:
+    """Returns the finding of a row in a site's report."""
+    return replace(received_finding(row, site), peer=row.name if row.kind == "peer" else "")

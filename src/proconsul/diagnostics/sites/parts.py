@@ -1,0 +1,34 @@
+"""The parts of a server from which the findings of sites are made."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from proconsul.acl.resolver import TokenResolver
+from proconsul.federation.status.history.recorder import Recorder
+from proconsul.federation.status.reporter import StatusReporter
+from proconsul.net.tls_config import TlsContexts
+from proconsul.peering.status.reporter import PeeringReporter
+from proconsul.server.context import ServerContext
+from proconsul.server.network import ServerNetwork
+from proconsul.server.operator.status import RaftViews
+from proconsul.server.routes import ServerRoutes
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteParts:
+    """`detoured` is a live view of the datacenters to which this server takes a detour."""
+
+    context: ServerContext
+    network: ServerNetwork
+    routes: ServerRoutes
+    views: RaftViews
+    tls: TlsContexts | None
+    tokens: TokenResolver
+    reporter: StatusReporter
+    recorder: Recorder
+    peering: PeeringReporter
+    snapshots: ScheduledSnapshots
+    detoured: Collection[str]

@@ -1,0 +1,93 @@
+"""Summarises the services and calls of one datacenter for its report. There is no I/O here.
+
+Whether a call fails may depend on other datacenters, so `outages` draws the conclusions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.diagnostics.failover import is_drained
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, source_of
+from proconsul.diagnostics.inventory.situation import Loss, Situation
+from proconsul.domain.acl.authorizer import EVERYTHING
+from proconsul.domain.catalog import types as catalog
+from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
+from proconsul.domain.mesh.config_entries.kinds import WILDCARD
+from proconsul.util.gocase import go_lower
+
+_ENTRANCES = catalog.API_GATEWAY, catalog.INGRESS_GATEWAY
+"""Their callers are outside the mesh."""
+_NOT_APPLICATIONS = catalog.CONNECT_PROXY, catalog.MESH_GATEWAY
+
+
+def summarise_services(facts: DatacenterFacts, *, default_allows: bool) -> SiteReport:
+    """Returns a report with `down`, `paths` and `serving`. `default_allows` is the default of intentions."""
+    inventory = Inventory({facts.name: facts}, facts.name, EVERYTHING, default_allows, [])
+    routes = Routes(inventory)
+    now = Situation(inventory, Loss())
+    down = {go_lower(row.name): row for row in _down_services(facts)}
+    called = routes.of_proxies(facts)
+    allowed = {
+        destination
+        for (_, destination), rows in facts.intentions.items()
+        if not all(row.denies_everything for row in rows)
+    }
+    for name, row in down.items():
+        is_called = name in allowed or facts.services[name][0].service.kind in _ENTRANCES
+        if is_called and row.part != FailedPart.MAINTENANCE:
+            called.append(routes.follow(facts, Wanted(row.name, facts.name), []))
+    paths = {path for route in called for path in _paths(now, route)}
+    serving = (
+        name
+        for name in {*facts.services, *facts.proxies} - down.keys() - {WILDCARD}
+        if not all(row.is_critical for row in facts.instances(name, connect=True))
+    )
+    return SiteReport(
+        down=tuple(down[name] for name in sorted(down)),
+        paths=tuple(sorted(paths, key=lambda p: (p.service, p.caller, p.targets, p.has_fallback))),
+        serving=tuple(sorted(serving)),
+    )
+
+
+def _down_services(facts: DatacenterFacts) -> Iterator[DownService]:
+    """An instance is healthy if neither it nor its sidecar is critical."""
+    sidecars = {
+        (row.node.node, row.service.proxy.destination_service_id): row
+        for row in facts.kinds.get(catalog.CONNECT_PROXY, ())
+    }
+    for name, rows in facts.services.items():
+        if name == catalog.CONSUL_SERVICE or rows[0].service.kind in _NOT_APPLICATIONS:
+            continue
+        instances = [[row, sidecars.get((row.node.node, row.service.id), row)] for row in rows]
+        if all(any(part.is_critical for part in parts) for parts in instances):
+            failures = ((_failed_part(parts), parts[0].node.node) for parts in instances)
+            part, node = min(failures, key=lambda pair: (pair[0] == FailedPart.MAINTENANCE, pair))
+            yield DownService(rows[0].service.service, node, part, len(rows))
+
+
+def _failed_part(parts: InstanceList) -> FailedPart:
+    application = parts[0]
+    failing = [check for check in application.checks or () if check.status == catalog.CRITICAL]
+    if is_drained(parts):
+        return FailedPart.MAINTENANCE
+    if any(not check.service_id for check in failing):
+        return FailedPart.NODE
+    return FailedPart.APPLICATION if failing else FailedPart.SIDECAR
+
+
+def _paths(now: Situation, route: CallRoute) -> Iterator[CallPath]:
+    """Targets are sorted, so that a new ranking of datacenters does not change the report."""
+    caller = min(map(source_of, route.callers), default="")
+    for path in route.paths:
+        tried = set()
+        has_fallback = False
+        for target in path:
+            is_known = target.peer or target.datacenter == route.origin
+            if has_fallback := bool(is_known and now.place(route, target).healthy != 0):
+                break
+            if not target.peer:
+                tried.add((target.datacenter, go_lower(target.service)))
+        if tried or not has_fallback:
+            yield CallPath(route.wanted.label, caller, tuple(sorted(tried)), has_fallback)

@@ -1,0 +1,169 @@
+"""Keeps the latest report of each site, by one blocking call on the connection that the pings keep open.
+
+It follows the sites only while requests ask for that. A site whose link has failed is not called, and its
+last report is not used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import NamedTuple
+
+from proconsul.diagnostics.sites.own_site import WAIT_S, OwnSite
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.base import decode, encode
+from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
+from proconsul.domain.errors import DomainError, UnknownMethodError
+from proconsul.rpc import methods
+from proconsul.rpc.routing.cross_dc import CROSS_DC_SERVERS_MAX
+from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.scope import TaskScope, run_concurrently
+from proconsul.runtime.wakeup import Signal
+from proconsul.util.errors import ProconsulError, RemoteError
+
+FOLLOW_S = 600.0
+"""How long a site is followed after the last request. It is twice the longest sensible scrape interval."""
+SERVICES_S = 3.0
+REPORT_S = 8.0
+"""The time for a first report, which includes a roll call."""
+PAUSE_S = 2.0
+"""The least time between two reports of one site."""
+RETRY_S_MAX = 60.0
+REFUSED_RETRY_S = 600.0
+
+
+class NoReport(NamedTuple):
+    """Why a site has no report. `error` is empty if it does not respond."""
+
+    error: str = ""
+    is_too_old: bool = False
+
+
+class SiteWatch:
+    """`run` has to be running."""
+
+    def __init__(self, parts: SiteParts, own: OwnSite) -> None:
+        self._parts = parts
+        self._own = own
+        self._clock = asyncio.get_running_loop().time
+        self._wanted_at: dict[str, float] = {}
+        self._latest: dict[str, SiteReport | NoReport] = {}
+        self._wanted = Signal()
+        self._arrived = Signal()
+
+    async def read_once(
+        self, names: Collection[str], in_full: Collection[str]
+    ) -> dict[str, SiteReport | NoReport]:
+        """Asks the sites concurrently. Those that are not `in_full` report only their services."""
+        calls = (
+            self._read(name, SiteReportRequest(only_services=name not in in_full)) for name in names
+        )
+        return dict(zip(names, await run_concurrently("sites", calls), strict=True))
+
+    async def latest(self, names: Collection[str]) -> dict[str, SiteReport | NoReport]:
+        """Returns the reports from memory. It waits only for sites that were not followed yet."""
+        self._wanted_at |= dict.fromkeys(names, self._clock())
+        deadline = self._clock() + REPORT_S
+        if not self._latest.keys() >= set(names):
+            self._wanted.fire()
+        while not self._latest.keys() >= set(names) and self._clock() < deadline:
+            await self._arrived.wait(deadline - self._clock())
+        silent = self._parts.recorder.silent()
+        return {
+            name: NoReport() if name in silent else self._latest.get(name, NoReport())
+            for name in names
+        }
+
+    async def run(self) -> None:
+        """Keeps one task for each wanted site until it is cancelled."""
+        tasks: dict[str, asyncio.Task[None]] = {}
+        self._latest.clear()
+        async with TaskScope("sites") as scope:
+            while True:
+                since = self._clock() - FOLLOW_S
+                self._wanted_at = {name: at for name, at in self._wanted_at.items() if at > since}
+                for name, task in list(tasks.items()):
+                    if name not in self._wanted_at or task.done():
+                        tasks.pop(name).cancel()
+                        self._latest.pop(name, None)
+                for name in self._wanted_at.keys() - tasks.keys():
+                    tasks[name] = scope.spawn(name, self._follow(name))
+                await self._wanted.wait(RETRY_S_MAX if tasks else None)
+
+    async def _follow(self, name: str) -> None:
+        retries = Backoff(PAUSE_S, RETRY_S_MAX)
+        index = 0
+        try:
+            while True:
+                result = await self._read(name, SiteReportRequest(min_query_index=index))
+                if index and isinstance(result, NoReport):  # Only that connection may have ended.
+                    result = await self._read(name, SiteReportRequest())
+                self._latest[name] = result
+                self._arrived.fire()
+                if isinstance(result, SiteReport):
+                    index = result.index or 1
+                    retries.reset()
+                    await asyncio.sleep(PAUSE_S)
+                else:
+                    index = 0
+                    await self._pause(
+                        name, REFUSED_RETRY_S if result.is_too_old else retries.fail()
+                    )
+        finally:
+            self._latest.pop(name, None)
+
+    async def _pause(self, name: str, pause_s: float) -> None:
+        """Waits until the next attempt is due, or until the site has been away and has returned."""
+        due_at = self._clock() + pause_s
+        was_silent = False
+        while (is_silent := name in self._parts.recorder.silent()) or (
+            not was_silent and self._clock() < due_at
+        ):
+            was_silent |= is_silent
+            await asyncio.sleep(PAUSE_S)
+
+    async def _read(self, name: str, request: SiteReportRequest) -> SiteReport | NoReport:
+        parts = self._parts
+        timeout_s = SERVICES_S if request.only_services else REPORT_S
+        timeout_s += WAIT_S if request.min_query_index else 0
+        try:
+            if name == parts.context.datacenter:
+                return await self._own.report(request)
+            if name in parts.recorder.silent():
+                return NoReport()
+            if parts.routes.runs_consul(name):  # It would log an error for each call.
+                return NoReport(is_too_old=True)
+            async with asyncio.timeout(timeout_s):
+                return await self._call(name, request, self._clock() + timeout_s)
+        except UnknownMethodError:
+            return NoReport(is_too_old=True)
+        except (DomainError, RemoteError) as error:
+            return NoReport(str(error))
+        except (ProconsulError, TimeoutError) as error:
+            return (
+                NoReport(str(error) or "timeout")
+                if name == parts.context.datacenter
+                else NoReport()
+            )
+
+    async def _call(
+        self, name: str, request: SiteReportRequest, deadline: float
+    ) -> SiteReport | NoReport:
+        """Prefers the server whose connection is pinged, since another connection would cost traffic."""
+        routes = self._parts.routes
+        servers = sorted(routes.servers(name), key=self._parts.network.pings.silence_s)
+        failure: ProconsulError | None = None
+        for to in servers[:CROSS_DC_SERVERS_MAX]:
+            try:
+                body = await routes.send(
+                    to, methods.STATUS_FINDINGS.name, encode(request), deadline
+                )
+                return decode(body, SiteReport)
+            except ProconsulError as error:
+                failure = error
+                if request.min_query_index:
+                    break
+        if failure:
+            raise failure
+        return NoReport()

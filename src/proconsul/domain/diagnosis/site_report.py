@@ -1,0 +1,145 @@
+"""What a site reports about itself, and the findings of all sites that follow from that (ADR 83).
+
+Consul has none of these types. Nothing is stored, and no decision about access or routes rests on them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from enum import StrEnum
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.domain.base import GoStruct, ReportRecord
+from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
+from proconsul.domain.options import QueryOptions
+
+
+class Limits(NamedTuple):
+    """The longest lists in one report."""
+
+    findings: int
+    down: int
+    paths: int
+    serving: int
+
+
+MEMBER_LIMITS = Limits(findings=100, down=1000, paths=2000, serving=20_000)
+BRANCH_LIMITS = Limits(findings=40, down=64, paths=128, serving=512)
+
+
+class FailedPart(StrEnum):
+    """Why an instance takes no calls."""
+
+    APPLICATION = "application"
+    SIDECAR = "sidecar"
+    NODE = "node"
+    MAINTENANCE = "maintenance"
+
+
+class DownService(GoStruct, frozen=True):
+    """A service that has instances, but no healthy one. `node` and `part` describe one of them."""
+
+    name: str
+    node: str
+    part: str
+    """A `FailedPart`, or a value of a later release."""
+    instances: int = 1
+
+
+class CallPath(GoStruct, frozen=True):
+    """Calls from the site whose first choice is not a healthy instance of its own."""
+
+    service: str
+    caller: str
+    """One of the callers. It is empty if only an intention or a gateway's listener suggests calls."""
+    targets: tuple[tuple[str, str], ...]
+    """The datacenter and the lower-case service of each target before a healthy local one, sorted."""
+    has_fallback: bool = False
+    """True if there is such a healthy one, or one at a peer."""
+
+
+class SiteReportRequest(GoStruct, frozen=True):
+    """With an index, the call waits until the report has another one."""
+
+    min_query_index: int = 0
+    only_services: bool = False
+    only_server: bool = False
+    """Asks for the findings that only this server can make. Its own datacenter's servers send that."""
+
+
+class SiteReport(GoStruct, frozen=True):
+    """The response of `Status.Findings`."""
+
+    index: int = 0
+    findings: tuple[FindingRow, ...] = ()
+    down: tuple[DownService, ...] = ()
+    paths: tuple[CallPath, ...] = ()
+    serving: tuple[str, ...] | None = None
+    """The lower-case names that take calls from the mesh. None if they are too many, or not known."""
+    default_allow: bool = False
+    """The default ACL policy of the site."""
+
+    def bounded(self, limits: Limits) -> SiteReport:
+        """Returns the report within the limits. If a list is cut, a finding says so."""
+        findings = self.findings
+        if (
+            len(findings) > limits.findings
+            or len(self.down) > limits.down
+            or len(self.paths) > limits.paths
+        ):
+            cut = health.UNCHECKED.found("it has more faults or calls than a report can list")
+            findings = (*findings[: limits.findings - 1], FindingRow.of(cut))
+        return replace(
+            self,
+            findings=findings,
+            down=self.down[: limits.down],
+            paths=self.paths[: limits.paths],
+            serving=self.serving if len(self.serving or ()) <= limits.serving else None,
+        )
+
+    def indexed(self) -> SiteReport:
+        """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
+        findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
+        content = ascii((findings, self.down, self.paths, self.serving, self.default_allow))
+        return replace(
+            self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1
+        )
+
+
+class FindingsRequest(QueryOptions, frozen=True):
+    """Asks a server of our own datacenter about the sites that it has links with, or about one `site`."""
+
+    site: str = ""
+    only_services: bool = False
+    follow: bool = False
+    """True if the request will be repeated. The server then has the sites send their changes."""
+
+
+class SiteFindings(ReportRecord, frozen=True):
+    """The findings of one site, root causes first."""
+
+    name: str
+    reports: bool
+    """If False, its only finding says why."""
+    severity: Severity | None
+    findings: tuple[FindingRow, ...]
+    last_seen: str | None = None
+    """When a site that does not report last responded, in RFC 3339."""
+
+
+class FindingsReport(ReportRecord, frozen=True):
+    """The response of `GET /v1/internal/federation/findings`. The sites are sorted by name."""
+
+    datacenter: str
+    sites: tuple[SiteFindings, ...]
+
+    def about_services(self) -> list[FindingRow]:
+        """Returns the findings about services without a healthy instance, the most urgent first."""
+        found = [row for site in self.sites for row in site.findings if row.cause in _OF_SERVICES]
+        return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)
+
+
+_OF_SERVICES = frozenset(cause.code for cause in declared_in(vars(services)))

@@ -1,0 +1,102 @@
+"""Checks the report that a branch makes about itself, because operators act on it (ADR 83).
+
+The branch chooses among a few causes, and names its machines and services. The remedies come from our own
+catalog.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.causes import (
+    certificates,
+    health,
+    maintenance,
+    replication,
+    routes,
+    snapshots,
+    storage,
+)
+from proconsul.domain.diagnosis.findings import FindingRow, declared_in
+from proconsul.domain.diagnosis.site_report import (
+    BRANCH_LIMITS,
+    CallPath,
+    DownService,
+    SiteReport,
+)
+from proconsul.util.printable import plain_name, plain_text
+
+TARGETS_MAX = 32
+INSTANCES_MAX = 1 << 20
+OWN_CAUSES = {
+    cause.code: cause
+    for cause in (
+        *declared_in(vars(storage)),
+        *maintenance.PLANNED,
+        certificates.EXPIRES,
+        health.BRANCH_OBSTACLE,
+        health.LEAF_INVALID,
+        health.MACHINE_COPY,
+        health.MACHINE_GATEWAY,
+        health.MACHINE_LEFT,
+        health.MACHINE_LOCKED_OUT,
+        health.MACHINE_SILENT,
+        health.MACHINE_TOKEN,
+        health.PROXY_TOKEN,
+        health.UNCHECKED,
+        replication.FAILS,
+        routes.CLOCK_SKEW,
+        routes.DETOUR,
+        routes.NO_LEADER,
+        routes.SERVER_UNREACHABLE,
+        snapshots.FAIL,
+        snapshots.OVERDUE,
+    )
+}
+"""The causes whose remedies change nothing outside the branch, and disclose no secret to it."""
+
+
+def quoted_reason(branch: str, reason: str) -> str:
+    """Returns a branch's text as one short line that is marked as its own."""
+    return f'the branch {branch} reports "{plain_text(reason)}"'
+
+
+def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
+    """Returns the report within its limits, with plain names, and with findings only about the branch."""
+    report = report.bounded(BRANCH_LIMITS)
+    down = (
+        DownService(
+            plain_name(row.name),
+            plain_name(row.node),
+            plain_name(row.part),
+            min(row.instances, INSTANCES_MAX),
+        )
+        for row in report.down
+    )
+    return replace(
+        report,
+        findings=tuple(_checked_finding(row, branch) for row in report.findings),
+        down=tuple(down),
+        paths=tuple(map(_checked_path, report.paths)),
+        serving=report.serving and tuple(map(plain_name, report.serving)),
+        default_allow=False,
+    )
+
+
+def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
+    finding = OWN_CAUSES.get(row.cause, health.BRANCH_REPORTS).found(
+        quoted_reason(branch, row.reason),
+        datacenter=branch,
+        node=plain_name(row.node),
+        severity=row.severity,
+    )
+    return FindingRow.of(finding)
+
+
+def _checked_path(path: CallPath) -> CallPath:
+    """One of the targets that are cut off may take the calls."""
+    targets = tuple(
+        (plain_name(site), plain_name(name)) for site, name in path.targets[:TARGETS_MAX]
+    )
+    has_fallback = path.has_fallback or len(path.targets) > TARGETS_MAX
+    return CallPath(plain_name(path.service), plain_name(path.caller), targets, has_fallback)
