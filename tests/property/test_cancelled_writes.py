@@ -13,6 +13,9 @@ from itertools import count
 from typing import Any
 
 import pytest
+
+from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
+from proconsul.pki.agent_listings import sign_own_row
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -183,11 +186,17 @@ def machines(server: Machine, name: str) -> None:
     machine = server.federation.add("dc2", name, "client")
     for method in "PUT", "DELETE":
         send(server, method, f"operator/machines/services?node=dc2/{name}&services=web")
+    call(server, "Machines.Declare", datacenter="dc2", row=_declarations(machine))
     machine.put("/v1/agent/leave")
     machine.power_off()
     server.federation["t1"].put(f"/v1/agent/force-leave/{name}")
     call(server, "Machines.Withdraw", datacenter="dc2", target="dc2", node=name, force=True)
     server.put(f"/v1/operator/machines/revoke?node=dc2/{name}&force")
+
+
+def _declarations(machine: Machine) -> Declarations:
+    row = Declarations("dc2", machine.name, "", 1, (ServiceDeclaration("web", "web", 80),))
+    return sign_own_row(machine.agent.core.tls.key_pem, row)
 
 
 def lost_tokens(server: Machine, _name: str) -> None:

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
     from proconsul.enrolment.agent_ca.client import CertificateRenewer
     from proconsul.enrolment.auto_encrypt import AutoEncrypt
+    from proconsul.enrolment.declarations.reporter import DeclarationReporter
     from proconsul.enrolment.token_recovery.keeper import TokenKeeper
 
 log = logging.getLogger("proconsul.agent")
@@ -121,6 +122,7 @@ class _Process:
         self._dns: DnsInterface | None = None
         self._audit: RpcAudit | None = None
         self._keeper: TokenKeeper | None = None
+        self._reporter: DeclarationReporter | None = None
         self._copies: CopyGuard | None = None
         self._generation: Callable[[], int] = lambda: 0
 
@@ -365,9 +367,15 @@ class _Process:
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
         if config.agent_ca.enabled and config.acl.enabled:
-            from proconsul.app.agent_ca import create_token_keeper, watch_promotions
+            from proconsul.app.agent_ca import (
+                create_reporter,
+                create_token_keeper,
+                watch_promotions,
+            )
 
-            self._keeper = create_token_keeper(config, agent)
+            self._reporter = create_reporter(config, agent)
+            _ = scope.supervise("declarations", self._reporter.run)
+            self._keeper = create_token_keeper(config, agent, self._reporter.trigger)
             _ = scope.supervise("token-keeper", self._keeper.run)
             if config.server:
                 follow = partial(watch_promotions, agent, self._keeper.restart_watch)
@@ -475,6 +483,8 @@ class _Process:
         await agent.redefine(services, checks)
         if self._keeper is not None:
             self._keeper.restart_watch()
+        if self._reporter is not None:
+            self._reporter.trigger()
         if self._http is not None:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
 from proconsul.agent.tokens import AgentTokenKind
+from proconsul.app import build
 from proconsul.domain.diagnosis.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import (
@@ -21,6 +22,7 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
+from proconsul.enrolment.declarations.reporter import DeclarationReporter
 from proconsul.enrolment.rejoining import GossipKeyFetcher
 from proconsul.enrolment.token_recovery.keeper import TokenKeeper, TokenUser
 from proconsul.pki.agent_proofs import claims_of
@@ -139,8 +141,23 @@ async def watch_promotions(agent: Agent, on_promotion: Callable[[], None]) -> No
             on_promotion()
 
 
-def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
-    """Returns the loop with which the machine regains its tokens."""
+def create_reporter(config: AgentConfig, agent: Agent) -> DeclarationReporter:
+    """Returns the loop that has the machine's services remembered."""
+    assert agent.core.tls is not None
+    return DeclarationReporter(
+        identity=agent.settings.identity,
+        tls=agent.core.tls,
+        call=agent.core.call,
+        data_dir=Path(config.data_dir),
+        definitions=lambda: build.definitions(agent.settings)[0],
+        token=partial(agent.tokens.of, AgentTokenKind.DNS),
+    )
+
+
+def create_token_keeper(
+    config: AgentConfig, agent: Agent, on_recovery: Callable[[], None]
+) -> TokenKeeper:
+    """Returns the loop with which the machine regains its tokens. It calls `on_recovery` afterwards."""
 
     def in_use() -> dict[str, str]:
         own = {kind: agent.tokens.of(AgentTokenKind(kind)) for kind in (AGENT, DNS, REPLICATION)}
@@ -160,6 +177,7 @@ def create_token_keeper(config: AgentConfig, agent: Agent) -> TokenKeeper:
 
     def resume() -> None:
         agent.anti_entropy.trigger_full()
+        on_recovery()
         if config.server:
             cast("ServerCore", agent.core).server.context.primary_appeared.fire()
 

@@ -199,6 +199,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services unpublish": (".mesh.publish:unpublish", "Undoes services publish"),
     "services register": (".catalog.services:register", "Register services with the local agent"),
     "services remove": (".machine.services:remove", "Undoes services add"),
+    "services restore": (".machine.restore:run", "Adds the services of a replaced machine again"),
     "services undrain": (".machine.drain:undrain", "Undoes services drain"),
     "setup": (".setup.command:run", "Sets this machine up as a server, gateway, edge or client"),
     "snapshot decode": (

@@ -22,6 +22,7 @@ from proconsul.enrolment import (
     tokens,
 )
 from proconsul.enrolment.admission import adds_branch, admitting_roles
+from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
@@ -123,7 +124,7 @@ class _Endpoints:
             )
             if found.refusal:
                 raise DomainError(found.refusal.reason)
-        if request.services:
+        if request.services or request.replaces:
             grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site, self._admitting(request))
@@ -220,6 +221,12 @@ def enrolment(
             ),
             Endpoint(
                 methods.MACHINES_GRANT, Cost.WRITE, partial(grants.change, context), to_issuer
+            ),
+            Endpoint(
+                methods.MACHINES_DECLARE,
+                Cost.SIGNING,
+                DeclarationKeeper(context).declare,
+                needs_token=False,
             ),
             Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],

@@ -23,6 +23,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import branch_grants, issuer, tokens
+from proconsul.enrolment.invitation_rules import granted_by
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -106,7 +107,7 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Machin
     listed = record.machine(invitation.datacenter, machine.node, machine.key_hash)
     new = [
         name
-        for name in invitation.services
+        for name in granted_by(record, invitation)
         if not record.grant(machine.accessor_id, name, invitation.datacenter).changes
     ]
     if listed and new:

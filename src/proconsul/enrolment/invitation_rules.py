@@ -10,6 +10,7 @@ from proconsul.domain.enrolment.machines import (
     Applicant,
     describe_roles,
 )
+from proconsul.domain.enrolment.predecessors import carried_grants
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_invitation, by_kind
@@ -85,6 +86,12 @@ def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, 
     return list(
         dict.fromkeys([*((row.node, row.key_hash) for row in invitation.uses), *listed.values()])
     )
+
+
+def granted_by(record: Membership, invitation: inv.Invitation) -> tuple[str, ...]:
+    """Returns the sorted service names that a machine gets if it joins now."""
+    carried = carried_grants(record, invitation.replaces) if invitation.replaces else ()
+    return tuple(sorted({*invitation.services, *carried}))
 
 
 def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collection[str]) -> None:

@@ -13,13 +13,17 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
+from proconsul.domain.enrolment import predecessors
+from proconsul.domain.enrolment.grants import check_names
 from proconsul.domain.enrolment.machines import (
+    CLIENT,
     EDGE,
     GATEWAY,
     ROLES,
     SERVER,
     Machine,
     Site,
+    describe_roles,
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
@@ -59,7 +63,9 @@ async def create(
     context: ServerContext, request: inv.InviteRequest, site: Site, admitting: Roles
 ) -> inv.InviteResponse:
     """Stores an invitation and the `admitting` roles. Raises `DomainError` if no machine could use it."""
-    roles = tuple(role for role in ROLES if role in request.roles) or (SERVER, GATEWAY)
+    predecessor = _predecessor(context, request) if request.replaces else None
+    wanted = request.roles or (predecessor.machine.roles if predecessor else ())
+    roles = tuple(role for role in ROLES if role in wanted) or (SERVER, GATEWAY)
     pins = tuple(map(pin_of, trusted_roots(context)))
     is_branch = admitting.is_branch(site.datacenter)
     if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
@@ -79,12 +85,13 @@ async def create(
         primary_datacenter=context.datacenter,
         gateways=() if context.is_branch else gateways,
         servers=site.rpc_addresses,
+        node=request.replaces,
     )
     invitation = inv.Invitation(
         secret_hash=inv.hash_secret(line.secret),
         datacenter=site.datacenter,
         roles=roles,
-        uses_max=request.uses or usual_uses,
+        uses_max=1 if predecessor else request.uses or usual_uses,
         servers=servers,
         expires_ns=context.unix_ns() + (request.ttl_ns or inv.HOUR_NS),
         pins=pins,
@@ -92,8 +99,9 @@ async def create(
         incarnation=admitting.incarnation(site.datacenter),
         services=tuple(sorted(set(request.services))),
         retire_after_s=(request.retire_after_ns or 0) // 10**9,
+        replaces=predecessor,
     )
-    warnings = _warnings(context, site) if SERVER in roles else ()
+    warnings = _warnings(context, site, request.replaces) if SERVER in roles else ()
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
     if site.datacenter in admitting.branches - context.membership.roles.branches:
         warnings += new_branch_warnings(
@@ -112,7 +120,23 @@ async def create(
         warnings,
         new=is_new(record, site),
         trust=inv.BRANCH if is_branch else inv.FULL,
+        declared=predecessors.remembered(record, site.datacenter, request.replaces),
     )
+
+
+def _predecessor(context: ServerContext, request: inv.InviteRequest) -> inv.Predecessor:
+    """Returns the machine to replace. Raises `DomainError` if its successor could not join."""
+    if problem := context.raft_servers().refusal(Capability.DECLARATIONS, "cannot carry grants"):
+        raise DomainError(problem.reason)
+    record = context.membership.refresh()
+    found = predecessors.find_predecessor(record, request.target, request.replaces)
+    check_names({*found.grants, *request.services})
+    held = found.machine.roles
+    if request.roles and record.is_active(found.machine) and set(held) - {CLIENT, *request.roles}:
+        raise DomainError(
+            f"{request.replaces} is {describe_roles(held)}: give all these roles, or leave -role out"
+        )
+    return found
 
 
 async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
@@ -142,7 +166,7 @@ def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> I
         )
 
 
-def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
+def _warnings(context: ServerContext, site: Site, replaced: str) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
     if name in context.membership.roles.removed:
@@ -151,8 +175,13 @@ def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
             " its old services again, until those expire. Erase the old machines, unless you have done so.",
         )
     record = context.membership.current
-    has_servers = any(row.datacenter == name and record.is_active(row) for row in record.servers())
-    if site.problem and (site.has_started or has_servers):
+    servers = {row.node for row in record.members(name) if row.is_server}
+    if replaced and site.has_started and servers <= {replaced}:
+        return (
+            f"{name} has no other server. Give `setup` either -from-snapshot FILE, or -start-empty,"
+            " which gives up its keys, sessions, queries and local tokens.",
+        )
+    if site.problem and (site.has_started or servers):
         return (
             f"{name} has servers but does not answer, and new servers will wait for them. If they are"
             " all lost, follow docs/how-to/runbooks/lost-datacenter.md.",
@@ -205,7 +234,8 @@ def _check_usable(
 def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.InvitationSummary:
     """Returns what operators may see of an invitation."""
     status = _status(context, invitation)
-    users = rules.users_of(context.membership.refresh(), invitation)
+    record = context.membership.refresh()
+    users = rules.users_of(record, invitation)
     is_used = status == inv.OPEN and len(users) >= invitation.uses_max
     return inv.InvitationSummary(
         id=invitation.id,
@@ -216,7 +246,8 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
         nodes=tuple(node for node, _ in users),
         expires=rules.format_expiry(invitation),
         status=inv.USED if is_used else status,
-        services=invitation.services,
+        services=rules.granted_by(record, invitation),
+        replaces=invitation.replaces.machine.node if invitation.replaces else "",
     )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Collection, Sequence
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName
@@ -27,12 +27,14 @@ from proconsul.domain.enrolment.machines import (
     describe_roles,
     serves_federation,
 )
+from proconsul.domain.enrolment.predecessors import inherited
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_key
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.row_maps import lookup
+from proconsul.enrolment import grants
 from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
@@ -299,7 +301,7 @@ async def provision(
     *,
     cluster_token: str,
 ) -> Enrolment:
-    """Lists the machine and creates its tokens, unless an earlier attempt has done that."""
+    """Lists the machine, and gives it its tokens and grants, unless an earlier attempt has done that."""
     listed = await _add_to_record(
         context, machine, site.datacenter, invitation, cluster_token=cluster_token
     )
@@ -308,6 +310,8 @@ async def provision(
         raise EnrolmentRefusedError(
             f"{listed.node} was revoked, or {listed.datacenter} was removed"
         )
+    await grants.redeem(context, invitation, machine)
+    record = context.membership.current
     return Enrolment(
         datacenter=site.datacenter,
         domain=context.config.identity.domain.rstrip("."),
@@ -319,7 +323,8 @@ async def provision(
         retry_join=_join_addresses(machine, site, roster),
         bootstrap_expect=machine.bootstrap_expect,
         tokens=secrets,
-        membership=listing.first_copy(context.membership.current, listed),
+        membership=listing.first_copy(record, listed),
+        inherited=json.encode(inherited(record, listed, invitation.replaces)).decode(),
     )
 
 

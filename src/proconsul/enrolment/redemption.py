@@ -19,10 +19,10 @@ from proconsul.domain.enrolment.machines import (
     Machine,
     Site,
 )
+from proconsul.domain.enrolment.predecessors import check_successor
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.enrolment import (
-    grants,
     invitation_rules,
     invitations,
     issuer,
@@ -121,6 +121,10 @@ class Redemption:
         invitation_rules.check_uses(
             context.membership.refresh(), invitation, applicant.node, key_hash
         )
+        if invitation.replaces:
+            check_successor(
+                context.membership.current, invitation.replaces, applicant.node, key_hash
+            )
         roster = provisioning.Roster.for_node(
             context.membership.current,
             datacenter,
@@ -167,7 +171,6 @@ class Redemption:
             invitation=invitation,
             cluster_token=applicant.cluster_token,
         )
-        await grants.redeem(context, invitation, machine)
         if applicant.cluster_token:
             await tokens.create_cluster_token(context, datacenter, applicant.cluster_token)
             result.tokens[CLUSTER] = applicant.cluster_token

@@ -7,6 +7,7 @@ import re
 
 from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import syntax
+from proconsul.domain.enrolment.declarations import decode_services
 from proconsul.domain.enrolment.invitations import SERVERS_MAX, InvitationLine
 from proconsul.domain.enrolment.machines import TOKEN_KINDS, Applicant, Enrolment, Site, token_kinds
 from proconsul.domain.errors import DomainError
@@ -34,6 +35,7 @@ def check_enrolment(enrolment: Enrolment, line: InvitationLine, applicant: Appli
         "RetryJoin": all(map(syntax.is_host_port, enrolment.retry_join)),
         "BootstrapExpect": 0 <= enrolment.bootstrap_expect <= SERVERS_MAX,
         "Tokens": has_its_kinds and all(map(syntax.is_secret, tokens.values())),
+        "Inherited": decode_services(enrolment.inherited or "[]") is not None,
         "Membership": _is_record(enrolment.membership or {}),
     }
     syntax.require_valid("the enrolment", fields)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.machines import MANAGEMENT
 from proconsul.host.texts import DatacenterSettings
 from proconsul.pki.certificates import key_pem_of, load_key
@@ -30,6 +31,8 @@ class Credentials:
     """Only for the first server of a primary, and for the founders of a branch."""
     write_state: Callable[[], None] | None = None
     """Writes Raft's directory. Only a server that is rebuilt from a snapshot has it."""
+    inherited: tuple[ServiceDeclaration, ...] = ()
+    """The services of the machine that had this name."""
 
     def with_administrator(self, secret: str) -> Credentials:
         """Adds the secret that a branch's server claims as its local management token."""

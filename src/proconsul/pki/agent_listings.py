@@ -13,13 +13,15 @@ from msgspec import UNSET, json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.federation.branch_rows import superseded_signers
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, Generation, ListedMachine
 from proconsul.domain.federation.roles import Roles
 from proconsul.pki.certificates import key_id, load_key
 
-RowT = TypeVar("RowT", ListedMachine, Endorsement, Generation)
+RowT = TypeVar("RowT", ListedMachine, Endorsement, Generation, Declarations)
+OwnRowT = TypeVar("OwnRowT", Generation, Declarations)
 
 
 def sign_listing(signer: Signer, row: RowT) -> RowT:
@@ -27,8 +29,8 @@ def sign_listing(signer: Signer, row: RowT) -> RowT:
     return _signed(signer.key, row)
 
 
-def sign_generation(key_pem: str, row: Generation) -> Generation:
-    """Returns the row with the ID, the public key and the signature of a server's own key."""
+def sign_own_row(key_pem: str, row: OwnRowT) -> OwnRowT:
+    """Returns the row with the ID, the public key and the signature of a machine's own key."""
     return _signed(key_pem, replace(row, key_id=key_id(load_key(key_pem).public_key()).hex()))
 
 
@@ -39,7 +41,7 @@ def _signed(key_pem: str, row: RowT) -> RowT:
     return replace(row, signer=_encoded(private.public_key()), signature=signature.hex())
 
 
-def signer_of(row: ListedMachine | Endorsement | Generation) -> str:
+def signer_of(row: ListedMachine | Endorsement | Generation | Declarations) -> str:
     """Returns the ID of the key that has signed the row, or "" if it has no valid signature.
 
     Anybody can sign a row. The caller decides whether that key counts. Only one spelling of the key and
@@ -124,7 +126,10 @@ def listed_by_branch(record: Membership, rows: Membership, datacenter: str) -> M
     )
 
 
-def _signed_bytes(row: ListedMachine | Endorsement | Generation) -> bytes:
+def _signed_bytes(row: ListedMachine | Endorsement | Generation | Declarations) -> bytes:
+    if isinstance(row, Declarations):
+        content = row.datacenter, row.node, row.version, row.added, row.missing
+        return json.encode(("proconsul declarations 1", *content), order="deterministic")
     if isinstance(row, Generation):
         lineage = row.lineage
         fields = lineage.cluster, lineage.generation, lineage.history, lineage.first_term

@@ -16,6 +16,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Root, Trust
+from proconsul.domain.enrolment.declarations import Declarations, are_valid
 from proconsul.domain.enrolment.grants import Grant, name_problem
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import (
@@ -92,6 +93,25 @@ def valid_generations(record: Membership, rows: Membership, now_ns: int) -> dict
     )
 
 
+def valid_declarations(record: Membership, rows: Membership) -> dict[str, Declarations]:
+    """Returns the declarations in `rows` that are well-formed, and signed by their own listed machine."""
+    if not rows.declarations:
+        return {}
+    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
+
+    def is_valid(row: Declarations) -> bool:
+        machine = record.machines.get(row.id) or rows.machines.get(row.id)
+        return record.declarations.get(row.id) == row or (
+            machine is not None
+            and (machine.datacenter, machine.key_id) == (row.datacenter, row.key_id)
+            and 0 < row.version < 1 << 62
+            and are_valid(row.services)
+            and signer_of(row) == row.key_id != ""
+        )
+
+    return _where(rows.declarations, is_valid)
+
+
 @dataclass(frozen=True)
 class _Validator:
     record: Membership
@@ -104,13 +124,14 @@ class _Validator:
         merged = self.record.roles.merged(roles)
         # Without its mark, the signer of a branch would count as that of a full member.
         has_marks = all(merged.was_branch(*mark) for mark in (rows.roles.confined or {}).items())
+        machines = _where(rows.machines, lambda row: _is_valid_machine(row, merged))
         return Membership(
             roles=roles,
             trust=rows.trust if has_marks and self._is_valid_trust(rows.trust) else Trust(),
             datacenters=_where(
                 rows.datacenters, lambda row: _has_existed(row.name, row.incarnation, merged)
             ),
-            machines=_where(rows.machines, lambda row: _is_valid_machine(row, merged)),
+            machines=machines,
             revocations=_where(
                 rows.revocations, lambda row: _is_storable(row) and 0 <= row.at_s <= UNIX_S_MAX
             ),
@@ -121,6 +142,7 @@ class _Validator:
             generations=valid_generations(self.record, rows, self.now_ns),
             branch_roots=_where(rows.branch_roots, lambda row: self._are_valid_roots(row, merged)),
             tombstones=_where(rows.tombstones, lambda row: _is_valid_batch(row, merged)),
+            declarations=valid_declarations(self.record, replace(rows, machines=machines)),
         )
 
     def _is_count(self, number: int) -> bool:

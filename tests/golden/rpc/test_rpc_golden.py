@@ -84,6 +84,7 @@ ELSEWHERE = {
     "Invitation.Redeem",
     "Invitation.Revoke",
     "Machines.ClaimTokens",
+    "Machines.Declare",
     "Machines.Grant",
     "Machines.MissingTokens",
     "Machines.ReturnTokens",

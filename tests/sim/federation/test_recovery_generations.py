@@ -13,7 +13,7 @@ from proconsul.domain.federation.generations import latest_lineage, superseding
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Generation, Revocation, Revoked
 from proconsul.domain.operator.lineage import Lineage
-from proconsul.pki.agent_listings import sign_generation
+from proconsul.pki.agent_listings import sign_own_row
 from proconsul.server.context import ServerContext
 from tests.sim.federation.layouts import only_primary, starts_from, three_servers, two_datacenters
 from tests.support.simulation.federation import Federation
@@ -36,7 +36,7 @@ def next_generation(server: Machine, signer: Machine) -> Generation:
     row = Generation(
         server.datacenter, server.name, "", lineage_of(server).successor("next", 1, unix_ms)
     )
-    return sign_generation(signer.agent.core.server.tls.key_pem, row)
+    return sign_own_row(signer.agent.core.server.tls.key_pem, row)
 
 
 def learn(server: Machine, *rows: Generation) -> None:

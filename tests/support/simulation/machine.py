@@ -201,7 +201,7 @@ class Machine(Host):
             f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"
             f" {replica}"
         )
-        self._start_printed(result)
+        self.start_printed(result)
         return result
 
     def converge(self, options: str, token: str = "") -> Result:
@@ -209,7 +209,7 @@ class Machine(Host):
         if result := self.as_root(f"setup {options}", token):
             self.stop("agent", "gateway")
             self.units.pop("gateway", None)
-            self._start_printed(result)
+            self.start_printed(result)
         return result
 
     def change_roles(self, roles: str, options: str = "", token: str = "") -> Result:
@@ -226,7 +226,7 @@ class Machine(Host):
         """Runs a command that reads the machine's files, by default without a token."""
         return self.try_run(f"{command} -dir {self.directory}", token=token)
 
-    def _start_printed(self, result: Result) -> None:
+    def start_printed(self, result: Result) -> None:
         for unit, start in (("agent", "agent"), ("gateway", "connect envoy")):
             if line := re.search(rf"^ +\S*proconsul ({start} .*)", result.output, re.MULTILINE):
                 self.units[unit] = shlex.split(line[1])

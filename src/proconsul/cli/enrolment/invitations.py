@@ -27,6 +27,7 @@ from proconsul.domain.enrolment.invitations import (
 )
 from proconsul.domain.errors import DomainError
 from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.printable import printable
 
 _MADE_BY = string_flag(
     "datacenter", "The branch that has made the invitation. Default: the primary, or this branch."
@@ -38,6 +39,10 @@ _MADE_BY = string_flag(
         "role", "server, gateway, edge or client. May be repeated. Default: server and gateway."
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
+    string_flag(
+        "replace",
+        "The name of a lost machine. Its successor gets its name, its roles and its grants.",
+    ),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
     bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
     bool_flag("outbound-only", "Declares the datacenter a spoke that needs no inbound port."),
@@ -72,6 +77,7 @@ def invite(parsed: Parsed) -> None:
     $ proconsul federation invite dc2
     $ proconsul federation invite -branch shop7
     $ proconsul federation invite -branch -outbound-only -often-offline ship3
+    $ proconsul federation invite -replace box1 shop7
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -role client -uses 500 -ttl 720h -retire-after 1h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
@@ -91,11 +97,13 @@ def invite(parsed: Parsed) -> None:
                 "Gateways on Kubernetes have no reverse tunnels: leave -outbound-only out, and open a port"
             )
         kubernetes.check_cluster(parsed["kubernetes"], namespace)
-        if parsed["role"] or parsed["service"]:
+        if parsed["role"] or parsed["service"] or parsed["replace"]:
             raise UsageError(
-                "Pods log in with their service accounts: leave -role and -service out"
+                "Pods log in with their service accounts: leave -role and -service out, and also -replace"
             )
         roles = ["server"]
+    if parsed.given.get("replace") == "":  # An unset shell variable must not widen the invitation.
+        raise UsageError("-replace is empty: give it the name of a machine")
     call = calls.federation.invite(
         datacenter,
         roles=roles,
@@ -109,6 +117,7 @@ def invite(parsed: Parsed) -> None:
         outbound_only=parsed["outbound-only"] or None,
         often_offline=parsed["often-offline"] or None,
         services=services or None,
+        replaces=parsed["replace"].lower().removeprefix(f"{datacenter}/") or None,
     )
     with error_prefix("Error creating the invitation"):
         document = connect(parsed).execute(call).raw
@@ -145,10 +154,29 @@ def _explain(parsed: Parsed, created: CreatedInvitation) -> None:
             "==> `proconsul setup` needs no -wan-address there. If the site is one machine that changes"
             " networks, such as a laptop, add -address 127.0.0.1."
         )
-    if created.services:
+    if created.replaces:
+        _explain_replacement(created)
+    elif created.services:
         err(f"==> They may run {', '.join(created.services)}.")
     for warning in created.warnings:
         err(f"==> Warning: {warning}")
+
+
+def _explain_replacement(created: CreatedInvitation) -> None:
+    grants = ", ".join(created.services) or "no service"
+    err(printable(f"==> It replaces {created.replaces} once that is off, and may run {grants}."))
+    if not created.declared:
+        err("==> No services are remembered for that machine.")
+        return
+    err(
+        "==> After `proconsul setup`, `proconsul services restore` adds these there. The old machine"
+        " has declared them, so check them if it was stolen:"
+    )
+    for service in created.declared:
+        notes = [f"{flag} not remembered" for flag in service.omitted]
+        if service.name not in created.services:
+            notes.append("not granted")
+        err(printable(f"    {service.command()}" + (f"  # {', '.join(notes)}" if notes else "")))
 
 
 def _script_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> str:
@@ -187,7 +215,7 @@ def list_all(parsed: Parsed) -> None:
 
 def _row(row: InvitationSummary) -> list[str]:
     roles = ",".join(row.roles)
-    nodes = ",".join(row.nodes)
+    nodes = ",".join(row.nodes) or (row.replaces and f"(replaces {row.replaces})")
     used = f"{len(row.nodes)} of {row.uses}"
     return [
         row.id,

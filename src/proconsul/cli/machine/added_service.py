@@ -2,15 +2,39 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from ipaddress import ip_address
 
+from proconsul.cli.command import out
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.installed import Installed
-from proconsul.host.services import definition, hosts_file, names, ports
+from proconsul.host.services import definition, hosts_file, lifecycle, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.net.local_addresses import can_bind
 from proconsul.util.address import host_port
+from proconsul.util.command_errors import CommandError
+
+
+def finish(machine: Installed, service: Definition, timeout_s: float) -> None:
+    """Waits for a new instance unless the timeout is 0, and describes it. Raises `CommandError`."""
+    failure = None
+    if not machine.has_units:
+        out(f"==> Registered {service.id}. Run its sidecar, and keep it running:\n")
+        out(f"    {shlex.join(sidecar.command(machine, service))}\n")
+    elif timeout_s > 0:
+        try:
+            lifecycle.wait_until_ready(machine, service, timeout_s, out)
+            out(f"==> {service.id} is in the mesh, with the sidecar {sidecar.unit_of(service.id)}")
+        except lifecycle.ServiceNotReadyError as error:
+            failure = error
+    for message in describe(machine, service):
+        out(f"==> {message}")
+    if failure:
+        raise CommandError(
+            f"{service.id} is added and keeps trying, but does not work after {timeout_s:g} s:"
+            f" {failure}\nSee `proconsul status`"
+        )
 
 
 def describe(machine: Installed, service: Definition) -> Iterator[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -22,20 +21,20 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
+from proconsul.domain.enrolment.declarations import RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
-from proconsul.host.installed import Installed, checked_folder
+from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK
+from proconsul.host.installed import checked_folder
 from proconsul.host.services import (
     definition,
     hosts_file,
     lifecycle,
-    sidecar,
 )
-from proconsul.host.services.definition import LOOPBACK, RESERVED_META, DeclaredUpstream, Definition
-from proconsul.host.services.names import NETWORK
+from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream
 from proconsul.host.services.planning import InstanceRequest
-from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.command_errors import UsageError
 
 _INSTANCE_FLAGS = {
     "port",
@@ -136,12 +135,7 @@ def add(parsed: Parsed) -> None:
             out_result(parsed, {"DryRun": True, "Files": files}, listed)
             return
         service = lifecycle.add(machine, request, out)
-        if not machine.has_units:
-            out(f"==> Registered {service.id}. Run its sidecar, and keep it running:\n")
-            out(f"    {shlex.join(sidecar.command(machine, service))}\n")
-        elif parsed["wait"] > 0:
-            _wait_until_ready(machine, service, parsed["wait"])
-    _describe(machine, service)
+        added_service.finish(machine, service, parsed["wait"])
     out_result(parsed, added_service.document(service))
 
 
@@ -150,7 +144,8 @@ def remove(parsed: Parsed) -> None:
     """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
     An instance that was added with -id is removed by that ID. Calls that are still open
-    after 30 s are cut. To wait longer, first run "proconsul services drain".
+    after 30 s are cut. To wait longer, first run "proconsul services drain". It also
+    forgets a service of this machine's predecessor that you do not want to restore.
 
     $ proconsul services remove web
     """
@@ -259,8 +254,10 @@ def _ip_address(parsed: Parsed, flag: str) -> str:
     address = getattr(address, "ipv4_mapped", None) or address
     if address.is_unspecified or address.is_multicast or "%" in text:
         raise UsageError(f"-{flag} must be one address, such as 172.18.0.1, and not {text}")
-    if address in NETWORK:
-        raise UsageError(f"-{flag} must be outside {NETWORK}, which the names of upstreams use")
+    if address in NAMES_NETWORK:
+        raise UsageError(
+            f"-{flag} must be outside {NAMES_NETWORK}, which the names of upstreams use"
+        )
     return str(address)
 
 
@@ -273,23 +270,6 @@ def _meta(pairs: list[str]) -> dict[str, str]:
         if key in RESERVED_META:
             raise UsageError(f"-meta {key} is set by this command: choose another key")
         meta[key] = value
-    if problem := check_service_meta("", meta | MANAGED_BY | {definition.NAME_PORT: ""}):
+    if problem := check_service_meta("", meta | MANAGED_BY | {NAME_PORT: ""}):
         raise UsageError(f"-meta is not valid: {problem}")
     return meta
-
-
-def _wait_until_ready(machine: Installed, service: Definition, timeout_s: float) -> None:
-    try:
-        lifecycle.wait_until_ready(machine, service, timeout_s, out)
-    except lifecycle.ServiceNotReadyError as error:
-        _describe(machine, service)
-        raise CommandError(
-            f"{service.id} is added and keeps trying, but does not work after {timeout_s:g} s:"
-            f" {error}\nSee `proconsul status`"
-        ) from None
-    out(f"==> {service.id} is in the mesh, with the sidecar {sidecar.unit_of(service.id)}")
-
-
-def _describe(machine: Installed, service: Definition) -> None:
-    for message in added_service.describe(machine, service):
-        out(f"==> {message}")

@@ -48,7 +48,9 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         True,
     ),
     bool_flag("snapshots", "Let a server save hourly snapshots. -snapshots=false declines.", True),
-    string_flag("node", "Name of this machine. Default: its host name."),
+    string_flag(
+        "node", "Name of this machine. Default: the one that it replaces, or its host name."
+    ),
     string_flag(
         "address",
         "IP address at which the datacenter's other agents reach this machine. Default: its"

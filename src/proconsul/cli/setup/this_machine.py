@@ -103,6 +103,11 @@ def _print_next_steps(result: SetupResult) -> None:
     token = spec.config / MANAGEMENT_TOKEN_FILE
     if spec.invitation and spec.invitation.domain != defaults.DOMAIN and HOST_DNS in spec.declined:
         out(f"==> To let the agent resolve all of {spec.invitation.domain} here, add -host-dns")
+    if spec.invitation and spec.invitation.node:
+        option = f" -dir {shlex.quote(str(spec.directory))}" if spec.directory else ""
+        out(
+            f"==> To bring the services of its predecessor back, run `proconsul services restore{option}`"
+        )
     if EDGE in spec.roles:
         out(
             "\nLet the internet reach this machine at the TCP ports 80 and 443, and point a host name"

@@ -37,6 +37,7 @@ class FederationOperations(ApiGroup[ClientT]):
         outbound_only: bool | None = None,
         often_offline: bool | None = None,
         retire_after: str | None = None,
+        replaces: str | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
@@ -44,7 +45,8 @@ class FederationOperations(ApiGroup[ClientT]):
         Only `Datacenter` is required; Invitations has the defaults. It returns the invitation, its
         secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for autoscaling
         groups. A new datacenter may need `Branch` or `Full`. The response says whether it is `New`,
-        and has its `Trust`: `branch` or `full`.
+        and has its `Trust`: `branch` or `full`. `Replaces` names a predecessor. The response then
+        has its grants in `Services`, and its services in `Declared`.
 
         Permissions: operator:write, acl:write.
         """
@@ -66,6 +68,7 @@ class FederationOperations(ApiGroup[ClientT]):
                     "OutboundOnly": outbound_only,
                     "OftenOffline": often_offline,
                     "RetireAfter": retire_after,
+                    "Replaces": replaces,
                 },
             ),
             returns="CreatedInvitation",
@@ -76,7 +79,7 @@ class FederationOperations(ApiGroup[ClientT]):
         """Lists the invitations.
 
         Each has `ID`, `Datacenter`, `Roles`, `Uses` (the limit), `Servers` (how many a new
-        datacenter awaits), `Services`, `Nodes`, `Expires` and `Status`.
+        datacenter awaits), `Services`, `Replaces`, `Nodes`, `Expires` and `Status`.
 
         Permissions: acl:read.
         """

@@ -124,11 +124,13 @@ class CreatedInvitation(Model):
     expires: str = json_field("Expires")
     status: str = json_field("Status")
     services: list[str] = json_field("Services")
+    replaces: str = json_field("Replaces")
     line: str = json_field("Line")
     warnings: list[str] = json_field("Warnings")
     new: bool = json_field("New")
     trust: str = json_field("Trust")
     description: str = json_field("Description")
+    declared: list[models.ServiceDeclaration] = json_field("Declared")
 
 
 class CutCall(Model):
@@ -457,6 +459,7 @@ class InvitationOptions(Model):
     outbound_only: bool = json_field("OutboundOnly")
     often_offline: bool = json_field("OftenOffline")
     retire_after: str | None = json_field("RetireAfter")
+    replaces: str = json_field("Replaces")
 
 
 class InvitationSummary(Model):
@@ -471,6 +474,7 @@ class InvitationSummary(Model):
     expires: str = json_field("Expires")
     status: str = json_field("Status")
     services: list[str] = json_field("Services")
+    replaces: str = json_field("Replaces")
 
 
 class Lineage(Model):
@@ -988,6 +992,28 @@ class ServersReport(Model):
     snapshots: models.SnapshotsReport | None = json_field("Snapshots")
 
 
+class ServiceDeclaration(Model):
+    """An object of `federation.invite`."""
+
+    name: str = json_field("Name")
+    id: str = json_field("ID")
+    port: int = json_field("Port")
+    address: str = json_field("Address")
+    check: str = json_field("Check")
+    upstreams: list[models.UpstreamDeclaration] = json_field("Upstreams")
+    upstream_bind: str = json_field("UpstreamBind")
+    name_port: int = json_field("NamePort")
+    external_host: str = json_field("ExternalHost")
+    tls: bool = json_field("TLS")
+    tls_server_name: str = json_field("TLSServerName")
+    timeout_ms: int = json_field("TimeoutMs")
+    tags: list[str] = json_field("Tags")
+    meta: dict[str, str] = json_field("Meta")
+    protocol: str = json_field("Protocol")
+    separate: bool = json_field("Separate")
+    omitted: list[str] = json_field("Omitted")
+
+
 class ServiceEntry(Model):
     """An object of `health.service` and other operations."""
 
@@ -1101,6 +1127,15 @@ class UnusableGateway(Model):
 
     address: str = json_field("Address")
     reason: str = json_field("Reason")
+
+
+class UpstreamDeclaration(Model):
+    """An object of `federation.invite`."""
+
+    name: str = json_field("Name")
+    port: int = json_field("Port")
+    name_port: int = json_field("NamePort")
+    leaves_short_name: bool = json_field("LeavesShortName")
 
 
 class WarningRow(Model):

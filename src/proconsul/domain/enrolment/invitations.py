@@ -17,9 +17,11 @@ from typing_extensions import override
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment import syntax
+from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.grants import check_grantable, check_names
-from proconsul.domain.enrolment.machines import CLIENT, ROLES, Applicant, Machine
+from proconsul.domain.enrolment.machines import CLIENT, NODE_NAME, ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
 
@@ -58,7 +60,7 @@ def describe_site(datacenter: str, trust: str, *, is_new: bool) -> str:
     )
 
 
-class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
+class InvitationLine(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The content of the line. Only `secret` gives access, and servers trust no other field."""
 
     secret: str
@@ -73,6 +75,8 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
     """The WAN addresses of the primary's gateways."""
     servers: tuple[Address, ...]
     """The LAN addresses of the servers of `datacenter`."""
+    node: str = ""
+    """The name of the machine that it replaces. Without one, release 0.2.0 can read the line."""
 
     def encode(self) -> str:
         """Returns the line, which needs no quotes in a shell."""
@@ -98,6 +102,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
             "datacenter": syntax.is_datacenter(line.datacenter),
             "domain": syntax.is_dns_name(line.domain),
             "role": set(line.roles) <= set(ROLES),
+            "node": not line.node or bool(NODE_NAME.fullmatch(line.node)),
             "primary datacenter": syntax.is_datacenter(line.primary_datacenter),
             "address": all(map(syntax.is_address, (*line.gateways, *line.servers))),
         }
@@ -112,6 +117,16 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
 def hash_secret(secret: str) -> str:
     """Returns the stored form of a secret. Secrets have 256 random bits, so they need no slow hash."""
     return hashlib.sha256(secret.encode(errors="replace")).hexdigest()
+
+
+class Predecessor(msgspec.Struct, frozen=True):
+    """The machine that an invitation replaces."""
+
+    machine: ListedMachine
+    grants: tuple[str, ...]
+    """Its names when the invitation was created. The operator has seen these, so no later one is carried."""
+    services: tuple[ServiceDeclaration, ...] | None
+    """Its declarations if it had ended by then, since it may be pruned before its successor arrives."""
 
 
 class Invitation(msgspec.Struct, frozen=True):
@@ -137,6 +152,7 @@ class Invitation(msgspec.Struct, frozen=True):
     """The names that each of its machines is granted."""
     retire_after_s: Annotated[int, Capability.PRUNING] = 0
     """The absence after which each of its new machines is retired; 0 for never."""
+    replaces: Annotated[Predecessor | None, Capability.DECLARATIONS] = None
 
     @property
     def id(self) -> str:
@@ -156,6 +172,7 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
     """In RFC 3339."""
     status: str
     services: tuple[str, ...] = ()
+    replaces: str = ""
 
 
 class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
@@ -169,6 +186,8 @@ class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
     """`branch` or `full`. It is empty if the servers are too old to report this and `New`."""
     description: str = ""
     """The same two facts as sentences for the operator."""
+    declared: tuple[ServiceDeclaration, ...] = ()
+    """The services of the machine that it replaces."""
 
 
 class InviteRequest(WriteRequest, frozen=True, gc=False):
@@ -192,6 +211,8 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     often_offline: Annotated[bool, Capability.REACHABILITY] = False
     """Also declares that the absence of `target` is no fault."""
     retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
+    replaces: Annotated[str, Capability.DECLARATIONS] = ""
+    """The name of a machine of `target`, whose roles and grants the invitation takes over."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""
@@ -209,6 +230,10 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
             raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
         check_names(self.services)
         check_grantable(self.services)
+        if self.replaces and not NODE_NAME.fullmatch(self.replaces):
+            raise DomainError("name the machine to replace in lower case, without its datacenter")
+        if self.replaces and self.uses not in (None, 1):
+            raise DomainError("a machine has only one successor: leave the number of uses out")
         if self.retire_after_ns is None:
             return
         if set(self.roles) != {CLIENT}:
@@ -227,6 +252,7 @@ class InviteResponse(GoStruct, frozen=True, gc=False):
     warnings: tuple[str, ...] = ()
     new: bool = False
     trust: str = ""
+    declared: tuple[ServiceDeclaration, ...] = ()
 
 
 class InvitationList(GoStruct, frozen=True, gc=False):

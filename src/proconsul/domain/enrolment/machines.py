@@ -125,6 +125,8 @@ class Enrolment(GoStruct, frozen=True, gc=False):
     """Secrets by kind."""
     membership: dict[str, str] | None = None
     """Encoded rows of the membership record, among them the machine's own. An older build sends none."""
+    inherited: str = ""
+    """The declarations of the machine that had its name, as a JSON list of `ServiceDeclaration`."""
 
     @override
     def __repr__(self) -> str:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import NODE_NAME, ROLES
 from proconsul.domain.federation.branch_views import (
@@ -49,6 +50,7 @@ SCOPED_ROWS_MAX = 6000
 SIGNERS_MAX = 16
 """The limit under one root. Each revoked server costs one signer."""
 GATEWAYS_BYTES_MAX = 64 << 10
+DECLARATIONS_BYTES_MAX = 512 << 10
 TOMBSTONE_BYTES_MAX = 1 << 20
 PRUNED_SERVERS_MAX = 500
 """These two limits count for the whole incarnation."""
@@ -120,6 +122,25 @@ def reported_by(
         if generation and machine.is_server and _is_news(record, generation):
             yield generation
     yield from _pruning_rows(record, branch, updates)
+    declared = (updates.declarations.get(machine.id) for machine in machines)
+    yield from fitting_declarations(record, branch, filter(None, declared))
+
+
+def fitting_declarations(
+    record: Membership, branch: str, rows: Iterable[Declarations]
+) -> Iterator[Declarations]:
+    """Yields those of a branch's rows that are new, and fit its quota together."""
+    sizes: dict[str, int] | None = None
+    for row in rows:
+        known = record.declarations.get(row.id)
+        if known and known.merged(row) == known:
+            continue
+        if sizes is None:
+            stored = lookup(record.declarations, by_datacenter, branch)
+            sizes = {each.id: each.size for each in stored}
+        if sum(sizes.values()) - sizes.get(row.id, 0) + row.size <= DECLARATIONS_BYTES_MAX:
+            sizes[row.id] = row.size
+            yield row
 
 
 def _pruning_rows(

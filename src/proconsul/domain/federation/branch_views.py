@@ -75,6 +75,7 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
         *([record.branch_roots[branch]] if branch in record.branch_roots else []),
         *machines,
         *_generations(record, machines),
+        *lookup(record.declarations, by_datacenter, branch),
         *(
             replace(without_reason(row), subject=row.subject.removeprefix(scope))
             for row in (*scoped, *revocations)
@@ -102,6 +103,7 @@ def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
     return (
         record.scope(branch),
         grouped(record.machines, by_datacenter).get(branch),
+        grouped(record.declarations, by_datacenter).get(branch),
         record.datacenters.get(branch),
         record.branch_roots.get(branch),
         record.generations,

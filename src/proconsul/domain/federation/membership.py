@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership_indexes import (
     by_datacenter,
@@ -54,6 +55,7 @@ Row: TypeAlias = (
     | Generation
     | BranchRoots
     | TombstoneBatch
+    | Declarations
 )
 
 TRUST = Record("trust", Trust)
@@ -66,6 +68,7 @@ REVOCATIONS = Record("revocation", Revocation)
 MESH_TRUST = Record("mesh-trust", MeshTrust)
 GENERATIONS = Record("generation", Generation)
 BRANCH_ROOTS = Record("branch-roots", BranchRoots)
+DECLARATIONS = Record("declarations", Declarations)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -79,6 +82,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     GENERATIONS,
     BRANCH_ROOTS,
     TOMBSTONES,
+    DECLARATIONS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -100,6 +104,7 @@ class Membership(Struct, frozen=True):
     branch_roots: Mapping[str, BranchRoots] = field(default_factory=dict)
     tombstones: Mapping[str, TombstoneBatch] = field(default_factory=TombstoneTable)
     """No result of `of` or `merged` has a row that these cover."""
+    declarations: Mapping[str, Declarations] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -123,6 +128,7 @@ class Membership(Struct, frozen=True):
             mesh=max((row for row in rows if isinstance(row, MeshTrust)), default=MeshTrust()),
             generations=_union({}, (row for row in rows if isinstance(row, Generation))),
             branch_roots=_union({}, (row for row in rows if isinstance(row, BranchRoots))),
+            declarations=_union({}, (row for row in rows if isinstance(row, Declarations))),
         )
         batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
         return record._pruned_by(TombstoneTable.of(batches))
@@ -150,7 +156,8 @@ class Membership(Struct, frozen=True):
             rows[MESH_TRUST.key()] = MESH_TRUST.encode(self.mesh)
         rows |= _encode(MACHINES, self.machines) | _encode(TOKENS, self.tokens)
         rows |= _encode(GENERATIONS, self.generations) | _encode(BRANCH_ROOTS, self.branch_roots)
-        return rows | _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
+        rows |= _encode(GRANTS, self.grants) | _encode(DATACENTERS, self.datacenters)
+        return rows | _encode(DECLARATIONS, self.declarations)
 
     def merged(self, other: Membership) -> Membership:
         """Returns the merge of both copies. It never undoes a removal, a revocation or an epoch."""
@@ -171,6 +178,7 @@ class Membership(Struct, frozen=True):
             mesh=max(self.mesh, other.mesh),
             generations=_union(self.generations, other.generations.values()),
             branch_roots=_union(self.branch_roots, other.branch_roots.values()),
+            declarations=_union(self.declarations, other.declarations.values()),
             tombstones=tombstones,
         )
 
@@ -183,7 +191,8 @@ class Membership(Struct, frozen=True):
             revocations=_without(self.revocations, tombstones.covers_revocation),
             tokens=_without(self.tokens, tombstones.covers_token),
             grants=_without(self.grants, tombstones.covers_grant),
-            generations=_without(self.generations, tombstones.covers_generation),
+            generations=_without(self.generations, tombstones.covers_own_row),
+            declarations=_without(self.declarations, tombstones.covers_own_row),
             tombstones=tombstones,
         )
 

@@ -66,7 +66,9 @@ def may_revoke(before: Membership, after: Membership, datacenter: str) -> bool:
         return True
     ledger = TokenLedger(after, datacenter)
     return (
-        replace(new, datacenters={}, generations={}, machines={}, tokens={}, grants={})
+        replace(
+            new, datacenters={}, generations={}, machines={}, tokens={}, grants={}, declarations={}
+        )
         != Membership()
         or not all(grant.is_active for grant in new.grants.values())
         or any(key in before.tokens or not ledger.is_valid(row) for key, row in new.tokens.items())

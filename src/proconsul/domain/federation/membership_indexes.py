@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership_rows import (
     ListedMachine,
@@ -11,8 +12,8 @@ from proconsul.domain.federation.membership_rows import (
 )
 
 
-def by_datacenter(row: ListedMachine) -> str:
-    """Finds the machines of all incarnations of a datacenter."""
+def by_datacenter(row: ListedMachine | Declarations) -> str:
+    """Finds the rows of all incarnations of a datacenter."""
     return row.datacenter
 
 

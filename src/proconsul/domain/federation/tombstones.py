@@ -15,6 +15,7 @@ from functools import cached_property
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership_rows import (
     NOTES,
@@ -212,7 +213,7 @@ class TombstoneTable(dict[str, TombstoneBatch]):
     def covers_machine(self, row: ListedMachine) -> bool:
         return self.has(Revoked.KEY, row.key_id, row.datacenter, row.incarnation)
 
-    def covers_generation(self, row: Generation) -> bool:
+    def covers_own_row(self, row: Generation | Declarations) -> bool:
         return self.has(Revoked.KEY, row.key_id, row.datacenter)
 
     def covers_token(self, row: ListedToken) -> bool:

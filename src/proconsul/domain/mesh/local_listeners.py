@@ -1,11 +1,12 @@
-"""The two settings by which a sidecar listens differently from Consul's (ADR 59).
+"""The settings by which a sidecar listens differently from Consul's (ADR 59).
 
-Both are in free-form fields of the registration, so any server stores them.
+All are in free-form fields of the registration, so any server stores them.
 """
 
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Mapping
 
 from proconsul.util.address import Address
@@ -15,11 +16,23 @@ ALIASES = "local_bind_aliases"
 ALIASES_MAX = 8
 OUTBOUND_ONLY = "outbound-only"
 """A key in the metadata of an instance and of its sidecar."""
+HOST_NAMES = "local_names"
+"""A key in the `config` of an upstream. It lists its names for the hosts file."""
+NAMES_NETWORK = ipaddress.ip_network("127.128.0.0/10")
+"""The addresses of these names."""
+NAME_PORT = "name-port"
+"""The key in an instance's metadata that declares the port of the service's host name."""
 
 
 def is_outbound_only(meta: Mapping[str, str] | None) -> bool:
     """Returns True if the instance with this metadata makes calls, but accepts none."""
     return meta is not None and meta.get(OUTBOUND_ONLY) == "true"
+
+
+def declared_port(meta: Mapping[str, str]) -> int:
+    """Returns the port that an instance's metadata declares for the host name, or 0 unless it is valid."""
+    text = meta.get(NAME_PORT, "")
+    return int(text) if re.fullmatch("[0-9]{1,5}", text) and int(text) < 1 << 16 else 0
 
 
 def parse_alias(text: str) -> Address | None:

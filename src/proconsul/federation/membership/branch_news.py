@@ -36,6 +36,7 @@ def introduced_branches(before: Membership, after: Membership) -> set[str] | Non
     names.update(row.datacenter for row in {*new.trust.signers} - {*before.trust.signers})
     names.update(row.datacenter for row in new.machines.values())
     names.update(row.datacenter for row in new.generations.values())
+    names.update(row.datacenter for row in new.declarations.values())
     for grant in new.grants.values():
         owners = lookup(after.machines, by_enrolment, grant.enrolment_id.rpartition(SCOPE_END)[2])
         names.update(row.datacenter for row in owners)

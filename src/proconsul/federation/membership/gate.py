@@ -93,6 +93,7 @@ class ExchangeGate:
             endorsements=record.latest_endorsements(),
             gossip_keys=self._gossip_keys(self.viewer(peer)),
             stays=stays,
+            has_declarations=True,
             interest=self.interests.own(),
         )
 

@@ -34,7 +34,7 @@ def generations(
 
 async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> None:
     """A leader adds a row only if no present server has, so elections cause no traffic."""
-    from proconsul.pki.agent_listings import sign_generation  # it loads the X.509 library
+    from proconsul.pki.agent_listings import sign_own_row  # it loads the X.509 library
 
     name = context.datacenter
     node = context.config.identity.node_name.lower()
@@ -43,7 +43,7 @@ async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> 
         lineage = raft.lineage
         is_known = any(row.lineage == lineage for row in attested(record, name))
         if (lineage.cluster or lineage.history) and not is_known:
-            row = sign_generation(
+            row = sign_own_row(
                 tls.key_pem,
                 Generation(
                     datacenter=name, node=node, key_id="", lineage=lineage, at_ns=context.unix_ns()

@@ -65,10 +65,10 @@ def choose_partners(
 
 
 def is_urgent(before: Membership, after: Membership) -> bool:
-    """Returns False if a change only adds machines, tokens and grants, which takes no permission away."""
+    """Returns False if a change has only declarations, or new machines, tokens and grants."""
     changes = after.since(before)
     return (
-        replace(changes, machines={}, tokens={}, grants={}) != Membership()
+        replace(changes, machines={}, tokens={}, grants={}, declarations={}) != Membership()
         or any(key in before.machines for key in changes.machines)
         or not all(grant.is_active for grant in changes.grants.values())
     )

@@ -64,6 +64,8 @@ class Hello(msgspec.Struct, frozen=True):
     """True if the sender offers further exchanges on this stream."""
     interest: Interest | None = None
     """Only a branch sends one, unless it runs 0.2.0."""
+    has_declarations: bool = False
+    """False for 0.2.0, which would drop these rows, and be offered them in each exchange."""
 
     @property
     def proofs(self) -> Membership:

@@ -9,8 +9,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from proconsul.domain.enrolment.declarations import RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY
-from proconsul.domain.mesh.local_listeners import ALIASES, OUTBOUND_ONLY, parse_alias
+from proconsul.domain.mesh.local_listeners import (
+    ALIASES,
+    HOST_NAMES,
+    NAME_PORT,
+    OUTBOUND_ONLY,
+    declared_port,
+    parse_alias,
+)
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
 from proconsul.host.services.external import probe_of, proxy_of
@@ -21,11 +29,7 @@ from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
 CHECK_INTERVAL = "5s"
-NAME_PORT = "name-port"
-"""The key in an instance's metadata that declares the port of the service's host name."""
-RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 _TIMEOUT = "local_request_timeout_ms"
-_HOST_NAMES = "local_names"
 
 Document = dict[str, Any]
 """The JSON of a file, or an object in it."""
@@ -47,6 +51,8 @@ class DeclaredUpstream:
     """The names for the hosts file, with the shortest first."""
     address: str = LOOPBACK
     """The `local_bind_address`. No flag sets it, but the operator may edit the file."""
+    leaves_short_name: bool = False
+    """True in a request that reserves the name `api.mesh.consul` for another service."""
 
     @classmethod
     def parse(cls, text: str, domain: str = "consul") -> DeclaredUpstream:
@@ -79,7 +85,7 @@ class DeclaredUpstream:
 
     def document(self) -> Document:
         """Returns the entry of `proxy.upstreams`."""
-        config = {_HOST_NAMES: list(self.host_names), ALIASES: list(map(host_port, self.aliases))}
+        config = {HOST_NAMES: list(self.host_names), ALIASES: list(map(host_port, self.aliases))}
         return _without_empty(
             destination_name=self.name,
             local_bind_port=self.port,
@@ -176,12 +182,6 @@ def _without_empty(**fields: object) -> Document:
     return {key: value for key, value in fields.items() if value}
 
 
-def declared_port(meta: Mapping[str, str]) -> int:
-    """Returns the port that an instance's metadata declares for the host name, or 0 unless it is valid."""
-    text = meta.get(NAME_PORT, "")
-    return int(text) if re.fullmatch("[0-9]{1,5}", text) and int(text) < 1 << 16 else 0
-
-
 def encode(document: Document) -> str:
     """Returns the text of a file."""
     return json.dumps(document, indent=2) + "\n"
@@ -234,7 +234,7 @@ def _parse_upstream(entry: Document) -> DeclaredUpstream:
         port=int(entry["local_bind_port"]),
         peer=entry.get("destination_peer", ""),
         aliases=tuple(filter(None, map(parse_alias, config.get(ALIASES, ())))),
-        host_names=tuple(sorted(config.get(_HOST_NAMES, ()), key=len)),
+        host_names=tuple(sorted(config.get(HOST_NAMES, ()), key=len)),
         address=entry.get("local_bind_address") or LOOPBACK,
     )
 

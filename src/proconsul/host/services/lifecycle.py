@@ -26,6 +26,7 @@ from proconsul.host.services import (
     edits,
     external,
     hosts_file,
+    missing,
     names,
     planning,
     ports,
@@ -90,9 +91,10 @@ def add(machine: Installed, request: InstanceRequest, report: Progress) -> Defin
         settings = service_options.requested(machine, service, request.protocol, request.choice)
         try:
             external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
-            _install(machine, service, settings, report)
+            _install(machine, service, settings, report, may_grant=request.may_grant)
         finally:
             _delete_unused_tls_copies(machine, service.id)
+        missing.forget(machine, service.id)
         _publish_names(machine, report)
     if settings.choice:
         report(f"==> {service_options.summary(machine, settings)}")
@@ -104,13 +106,15 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
     path = definition.path_of(machine.folder, service_id)
     token_path = sidecar.token_path(machine, service_id)
     with host.locked(machine.folder):
-        if not ((service := definition.read(path)) or token_path.exists()):
+        is_missing = any(row.id == service_id for row in missing.read(machine))
+        if not ((service := definition.read(path)) or token_path.exists() or is_missing):
             planning.refuse_name_of_instances(machine, service_id)
             raise CommandError(
                 f"{service_id} was not added to this machine: see {machine.command('status')}"
             )
         # The agent must be running to deregister the service.
         machine.agent(AgentTokenKind.AGENT_MASTER).agent.info()
+        missing.forget(machine, service_id)
         if service:
             _publish_names(machine, report, leaving_id=service_id)
             drain_for_removal(machine, service_id, report)
@@ -126,7 +130,7 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
         _delete_unused_tls_copies(machine, service_id)
         # This file goes last, so that a repeated command still knows the token.
         secrets = {host.read(token_path).strip(), service.token if service else ""}
-        if unused := secrets - {row.token for row in definition.read_all(machine.folder)}:
+        if unused := secrets - {""} - {row.token for row in definition.read_all(machine.folder)}:
             service_tokens.retire(machine, unused)
         token_path.unlink(missing_ok=True)
 
@@ -149,7 +153,12 @@ def _delete_unused_tls_copies(machine: Installed, service_id: str) -> None:
 
 
 def _install(
-    machine: Installed, service: Definition, settings: ServiceSettings, report: Progress
+    machine: Installed,
+    service: Definition,
+    settings: ServiceSettings,
+    report: Progress,
+    *,
+    may_grant: bool,
 ) -> None:
     unit = sidecar.unit_of(service.id)
     if machine.has_units:
@@ -158,7 +167,7 @@ def _install(
     earlier = host.read(token_path).strip()
     # The instances of a service share one token, so that a deployment needs no primary.
     known = [earlier, *(row.token for row in planning.instances_of(machine, service.name))]
-    token = service_tokens.obtain(machine, settings, known, report)
+    token = service_tokens.obtain(machine, settings, known, report, may_grant=may_grant)
     if token != earlier:
         if machine.has_units:
             units.stop(unit)

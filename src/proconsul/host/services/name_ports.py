@@ -17,10 +17,11 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, models
 from proconsul.domain.enrolment.namesakes import SHARED, listing
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST, SERVICE_FAILOVER
+from proconsul.domain.mesh.local_listeners import declared_port
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition
-from proconsul.host.services.definition import DeclaredUpstream, Definition, declared_port
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
 
 APPEAR_S = 5.0

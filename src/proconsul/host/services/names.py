@@ -8,9 +8,10 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from itertools import count, product
 
+from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, name_ports, ports
@@ -19,12 +20,10 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 from proconsul.util.refusal import Refusal
 
-NETWORK = ip_network("127.128.0.0/10")
-
 
 def address_of(upstream: DeclaredUpstream) -> str:
     """Returns the IP address of the upstream's host names, or "" if it has none."""
-    return next((host for host, _ in upstream.aliases if ip_address(host) in NETWORK), "")
+    return next((host for host, _ in upstream.aliases if ip_address(host) in NAMES_NETWORK), "")
 
 
 def endpoint_of(upstream: DeclaredUpstream) -> str:
@@ -37,7 +36,7 @@ def endpoint_of(upstream: DeclaredUpstream) -> str:
 def bind_of(upstreams: Sequence[DeclaredUpstream]) -> str:
     """Returns the address from `-upstream-bind`, or ""."""
     hosts = (host for upstream in upstreams for host, _ in upstream.aliases)
-    return next((host for host in hosts if ip_address(host) not in NETWORK), "")
+    return next((host for host in hosts if ip_address(host) not in NAMES_NETWORK), "")
 
 
 def short_name(machine: Installed, upstream: DeclaredUpstream) -> str:
@@ -150,6 +149,7 @@ class _Namer:
         named = replace(
             upstream,
             name_port=0,
+            leaves_short_name=False,
             aliases=tuple(row for row in product(hosts, numbers) if self._admits(upstream, row)),
             host_names=self._host_names(upstream) if name_port else (),
         )
@@ -162,13 +162,15 @@ class _Namer:
         call = f"{self._machine.name} {service.name} {service.id} {upstream.label}"
         first = int.from_bytes(hashlib.sha256(call.encode()).digest()[:4], "big")
         taken = {host for host, _ in self._users}
-        candidates = (str(NETWORK[at % NETWORK.num_addresses]) for at in count(first))
+        candidates = (str(NAMES_NETWORK[at % NAMES_NETWORK.num_addresses]) for at in count(first))
         return next(host for host in candidates if host not in taken)
 
     def _host_names(self, upstream: DeclaredUpstream) -> tuple[str, ...]:
         service = self._service
         short = short_name(self._machine, upstream)
         own = _in_domain(self._machine, f"{upstream.label}.from.{service.id}")
+        if upstream.leaves_short_name:
+            return (own,)
         if (owner := self._owners.get(short, service.name)) == service.name:
             return short, own
         self._report(
@@ -190,7 +192,7 @@ class _Namer:
             reason = f"{host_port(alias)} is in use for {self._users[alias]}"
         elif not is_exempt and (reserved := reservation(self._machine, port)):
             reason = reserved.reason
-        elif ports.is_bound(alias) and ip_address(host) in NETWORK:
+        elif ports.is_bound(alias) and ip_address(host) in NAMES_NETWORK:
             return True  # Envoy still drains this call's earlier listener.
         elif ports.is_occupied(alias):
             reason = f"another program would get the calls to {host_port(alias)}"
@@ -202,7 +204,7 @@ class _Namer:
         if port in (upstream.port, upstream.name_port):
             raise CommandError(f"{problem}: choose another in -upstream")
         name = short_name(self._machine, upstream)
-        if ip_address(host) in NETWORK:
+        if ip_address(host) in NAMES_NETWORK:
             problem += f". So the name {name} is not written"
         self._report(
             f"==> Warning: {problem}. Calls to the port {upstream.port} still work. Either free the"

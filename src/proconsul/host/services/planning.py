@@ -48,6 +48,8 @@ class InstanceRequest:
     protocol: str = ""
     choice: str = ""
     """`SHARED`, `SEPARATE` or empty. Like the protocol, it holds for all instances of the service."""
+    may_grant: bool = True
+    """False forbids granting the name with the operator's token."""
 
 
 def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:

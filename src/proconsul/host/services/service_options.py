@@ -30,8 +30,38 @@ def check_timeout(machine: Installed, service: Definition, protocol: str) -> Non
         return
     if not service.port:
         raise UsageError("-timeout limits a service's responses, so give it to the called service")
-    if (protocol or _protocol(machine, service.name)) not in HTTP_PROTOCOLS:
+    if not speaks_http(machine, service.name, protocol):
         raise UsageError("-timeout applies to HTTP requests, so add -protocol http, http2 or grpc")
+
+
+def speaks_http(machine: Installed, name: str, protocol: str) -> bool:
+    """Returns True for a protocol with requests. An empty `protocol` is the present one."""
+    return (protocol or _protocol(machine, name)) in HTTP_PROTOCOLS
+
+
+def restorable_protocol(machine: Installed, name: str, remembered: str) -> str:
+    """Returns a predecessor's protocol, or "" if an entry sets one now. Raises `ApiError`."""
+    if not remembered or machine.agent(AgentTokenKind.DNS).config.get("service-defaults", name):
+        return ""
+    return remembered
+
+
+def restorable_choice(machine: Installed, name: str, was_separate: bool) -> str:
+    """Returns the choice that this datacenter has to repeat after it has lost its instances, or "".
+
+    The present entry decides, because the choice may have changed since. Raises `ApiError`.
+    """
+    if machine.is_in_branch():
+        return ""
+    here = machine.config.datacenter
+    entry = _failover(machine, name)
+    if entry and not MANAGED_BY.items() <= entry.meta.items():  # It is an operator's.
+        return ""
+    if entry and here in entry.datacenters:
+        return SHARED
+    if was_separate or (entry and here in entry.separate):
+        return SEPARATE
+    return ""
 
 
 def are_in_force(machine: Installed, settings: ServiceSettings) -> bool:

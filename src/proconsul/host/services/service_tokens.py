@@ -24,12 +24,21 @@ from proconsul.pki.token_claims import sign_claim
 from proconsul.util.command_errors import CommandError
 
 
+class NameNotGrantedError(CommandError):
+    """The machine may not use the service's name."""
+
+
 def obtain(
-    machine: Installed, settings: ServiceSettings, known: list[str], report: Progress
+    machine: Installed,
+    settings: ServiceSettings,
+    known: list[str],
+    report: Progress,
+    *,
+    may_grant: bool,
 ) -> str:
     """Applies the settings, and returns a `known` secret that is or becomes valid, or else a new one.
 
-    Raises `CommandError`.
+    With `may_grant`, the operator's token grants a name that the machine lacks. Raises `CommandError`.
     """
     secrets = list(filter(None, dict.fromkeys(known)))
     valid = next((secret for secret in secrets if works(machine, secret)), "")
@@ -40,7 +49,7 @@ def obtain(
     for secret in (valid,) if valid else (*secrets, new_token()):
         claim = TokenClaim(held=(HeldToken(kind, secret, is_own=True),), service=settings)
         if (result := _send(machine, claim)).ungranted:
-            _grant(machine, service)
+            _grant(machine, service, machine.operator_token() if may_grant else "")
             report(f"==> Granted the name {service} to this machine, with your token")
             result = _send(machine, claim)
         if result.objection:
@@ -66,15 +75,15 @@ def retire(machine: Installed, secrets: set[str]) -> None:
     _send(machine, TokenClaim(retired=tuple(map(token_hash, secrets))))
 
 
-def _grant(machine: Installed, service: str) -> None:
+def _grant(machine: Installed, service: str, token: str) -> None:
     try:
-        if token := machine.operator_token():
+        if token:
             machine.client(token).machine.grant_services(node=machine.name, services=service)
             return
     except ApiError as error:
         if error.status != 403:
             raise
-    raise CommandError(
+    raise NameNotGrantedError(
         f"This machine may not use the name {service}. Run `proconsul machines grant"
         f" {machine.name} {service}`"
         " where you have the management token, and repeat this command"

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName
+from proconsul.domain.enrolment.declarations import decode_services
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.enrolment.machines import (
     MANAGEMENT,
@@ -133,4 +134,5 @@ def _enrolled(spec: MachineSpec, key: str, enrolment: Enrolment) -> Credentials:
         gossip_keys=enrolment.gossip_keys,
         tokens={kind: enrolment.tokens[kind] for kind in token_kinds(spec.roles)},
         write_certificate=install,
+        inherited=decode_services(enrolment.inherited) or (),
     )

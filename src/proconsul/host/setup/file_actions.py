@@ -23,6 +23,7 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.enrolment.declarations import missing_file
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.host import system as host
 from proconsul.host import texts, units
@@ -137,6 +138,8 @@ class WriteIdentity(HostAction):
             dropped = set(old.secrets.values()).difference(obtained.tokens.values())
             retired = (*old.retired, *sorted(map(token_hash, dropped)))
             token_file.write(data, token_file.OwnTokens(dict(obtained.tokens), retired))
+            if not self.keeps_key:
+                missing_file.reset(data, obtained.inherited)
             # `encrypt` holds one key, but there are several during a rotation.
             for pool in ("local", "remote") if self.spec.machine.is_server else ("local",):
                 atomic_file.write(data / f"serf/{pool}.keyring", json.dumps(obtained.gossip_keys))

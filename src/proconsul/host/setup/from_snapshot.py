@@ -20,11 +20,13 @@ from proconsul.config.node_id import resolve_node_id
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.agent_ca import AgentCaState
+from proconsul.domain.enrolment.declarations import ServiceDeclaration, are_valid
 from proconsul.domain.enrolment.machines import (
     MANAGEMENT,
     SERVICE_OF_ROLE,
     token_kinds,
 )
+from proconsul.domain.enrolment.predecessors import remembered
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
@@ -148,12 +150,18 @@ class Rebuild:
             if name == primary or self._spec.is_forced
             else "",
             write_state=partial(self._write_state, identity.record),
+            inherited=enrolled.inherited if enrolled else self._inherited(identity.record),
         )
         if identity.record.roles.is_branch(name):
             return credentials.with_administrator(
                 self._own_secrets().get(MANAGEMENT) or new_token()
             )
         return credentials
+
+    def _inherited(self, record: Membership) -> tuple[ServiceDeclaration, ...]:
+        """Returns the services of the lost server. A snapshot is not trusted either."""
+        services = remembered(record, self._spec.datacenter, self._spec.machine.name)
+        return services if are_valid(services) else ()
 
     def _own_secrets(self) -> dict[str, str]:
         """Returns the secrets that were issued to this machine's key, if it keeps that."""
@@ -200,6 +208,7 @@ class Rebuild:
             federation=federation,
             machines=rows,
             digest="",
+            has_declarations=True,
             endorsements=record.latest_endorsements(),
         )
         return Search(identity.tls(), hello, self._domain)

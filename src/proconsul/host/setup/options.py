@@ -67,9 +67,9 @@ class SetupOptions:
 def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpec:
     """Reads the invitation and fills in the defaults. Raises `CommandError`, `ProconsulError`."""
     saved = earlier.stamp if earlier else None
-    name = _node_name(options.node, saved)
     address = _own_address(options.address or (_present_address(earlier) if earlier else ""))
     invitation = options.read_invitation() if options.read_invitation else None
+    name = _node_name(options.node or (invitation.node if invitation else ""), saved)
     datacenter = _datacenter(options.datacenter, invitation, saved)
     roles = _roles(options.roles, invitation, saved)
     _check_options_of_roles(options, roles)
@@ -189,7 +189,9 @@ def _roles(
     given: Sequence[str], invitation: InvitationLine | None, saved: Stamp | None
 ) -> tuple[str, ...]:
     offered = invitation.roles if invitation else (SERVER,)
-    if saved and not given:  # An invitation for one role adds it. Only -role removes one.
+    if invitation and invitation.node and not given:  # A successor takes all roles.
+        given = [role for role in offered if role != CLIENT] or [CLIENT]
+    elif saved and not given:  # An invitation for one role adds it. Only -role removes one.
         added = offered if invitation and len(offered) == 1 else ()
         given = [*{*saved.roles, *added} - {CLIENT}] or [CLIENT]
     elif saved and list(given) == [EDGE]:  # This must not cost a server its state.

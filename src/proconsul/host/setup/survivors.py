@@ -37,7 +37,7 @@ from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import HopError, Purpose
 from proconsul.rpc.table import Empty, Method, ResponseT
 from proconsul.runtime.scope import run_concurrently
-from proconsul.server.membership_validation import valid_generations
+from proconsul.server.membership_validation import valid_declarations, valid_generations
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
@@ -138,7 +138,11 @@ def _gateways_of(survivor: Survivor, proved: Membership) -> Membership:
 
 
 def _verified(copy: Membership) -> Membership:
-    return replace(copy, generations=valid_generations(copy, copy, time.time_ns()))
+    return replace(
+        copy,
+        generations=valid_generations(copy, copy, time.time_ns()),
+        declarations=valid_declarations(Membership(), copy),
+    )
 
 
 class Search:

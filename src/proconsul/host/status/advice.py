@@ -22,7 +22,8 @@ from proconsul.host.status.rows import StatusRow
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 _ROOT_COMMAND = re.compile(
-    r"proconsul (status|setup|services (add|remove|undrain)|maint -disable|(acl|operator raft) recover)\b"
+    r"proconsul (status|setup|services (add|remove|restore|undrain)|maint -disable"
+    r"|(acl|operator raft) recover)\b"
 )
 """These commands take `-dir`, and find their tokens in the machine's files."""
 _UNPRIVILEGED = ("proconsul tls cert", "proconsul connect envoy")

@@ -29,6 +29,10 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     """Yields rows for the node's failing checks, for the added services, and for all others."""
     machine = observed.machine
     registered = observed.registrations
+    for lacking in observed.missing:
+        state = "is missing: it ran on the machine that this one has replaced"
+        finding = machine.found(causes.SERVICE_NOT_RESTORED, state, lacking.name, instance=lacking.id)
+        yield StatusRow.of(f"Service {lacking.id}", finding)
     if isinstance(registered, Unobserved):
         subjects = [f"Service {service.definition.id}" for service in observed.services]
         yield from (
@@ -86,7 +90,7 @@ def _added_finding(
     added = service.definition
     if added.id not in registered.services:
         return machine.found(
-            causes.SERVICE_MISSING, "not registered", added.name, instance=added.id
+            causes.SERVICE_NOT_RESTORED, "not registered", added.name, instance=added.id
         )
     if not service.has_valid_token:
         state = "its token is not valid, so its sidecar gets no updates"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.diagnosis.causes import calls, edge, health, routes
+from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding, declared_in
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
@@ -32,10 +33,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
     if isinstance(report, FederationStatus):
         own = (row.lineage for row in report.datacenters if row.local and row.lineage)
         yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
-        # Peers, API gateways and this machine's own names have their rows.
+        # Peers, API gateways and this machine's own names and services have their rows.
         shown = {health.NAMESAKES, *declared_in(vars(edge))}
         findings = [
             each for each in findings_of(report) if not each.peer and each.cause not in shown
+            if (each.cause, each.datacenter, each.node) != (SERVICE_NOT_RESTORED, here, machine.node.lower())
         ]
         yield from _datacenter_rows(here, report, findings, is_healthy=report.healthy)
         yield from map(peer_row, report.peering.peers if report.peering else ())

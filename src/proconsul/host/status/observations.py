@@ -11,6 +11,7 @@ from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import FindingsReport
+from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
@@ -141,6 +142,8 @@ class MachineObservations:
     services: Sequence[ObservedService] = ()
     sites: FindingsReport | Unobserved | None = None
     """The services without a healthy instance. None on a client, and without a leader."""
+    missing: Sequence[ServiceDeclaration] = ()
+    """The services of its predecessor that it lacks."""
     edge: EdgeReport | Unobserved | None = None
     """None if API gateways do not concern this machine."""
     snapshots: Overview | list[Path] | Unobserved | None = None

@@ -24,7 +24,14 @@ from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host.installed import Installed
-from proconsul.host.services import definition, hosts_file, ports, service_options, service_tokens
+from proconsul.host.services import (
+    definition,
+    hosts_file,
+    missing,
+    ports,
+    service_options,
+    service_tokens,
+)
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
@@ -54,7 +61,16 @@ def observe(machine: Installed) -> MachineObservations:
     observer = _AgentObserver(machine)
     agent = observer.member() if system.fence is None else Unobserved("the agent is fenced")
     leader = agent if isinstance(agent, Unobserved) else _attempt(observer.leader)
-    known = partial(MachineObservations, machine=local, system=system, agent=agent, leader=leader)
+    present = {service.id for service in added}
+    lacking = [service for service in missing.read(machine) if service.id not in present]
+    known = partial(
+        MachineObservations,
+        machine=local,
+        system=system,
+        agent=agent,
+        leader=leader,
+        missing=lacking,
+    )
     if isinstance(leader, Unobserved) or not leader:  # Other requests would only time out.
         skipped = Unobserved("the agent has no leader")
         can_explain = leader == "" and machine.config.server

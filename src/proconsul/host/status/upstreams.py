@@ -16,10 +16,10 @@ from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenanc
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate
-from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.domain.mesh.local_listeners import declared_port, is_outbound_only
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services import names, sidecar
-from proconsul.host.services.definition import DeclaredUpstream, Definition, declared_port
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (

@@ -38,6 +38,7 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     outbound_only: bool = False
     often_offline: bool = False
     retire_after: str | None = None
+    replaces: str = ""
 
 
 def _optional_ns(duration: str | None) -> int | None:
@@ -56,6 +57,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             uses=body.uses,
             servers=body.servers,
             services=body.services,
+            replaces=body.replaces,
             spoke=body.spoke,
             branch=body.branch,
             full=body.full,
@@ -71,6 +73,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     created = await api.agent.rpc(methods.INVITATION_CREATE, request)
     if body.services and not created.invitation.services:
         raise HttpError(409, "The primary cannot grant service names: first upgrade its servers")
+    if body.replaces != created.invitation.replaces:
+        raise HttpError(409, "The primary cannot name a predecessor: first upgrade its servers")
     summary = msgspec.structs.asdict(created.invitation)
     invitation = CreatedInvitation(
         **summary,
@@ -78,6 +82,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
         warnings=created.warnings,
         new=created.new,
         trust=created.trust,
+        declared=created.declared,
         description=describe_site(body.datacenter, created.trust, is_new=created.new),
     )
     return api.json(req, invitation)

@@ -9,6 +9,7 @@ from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment import machines as en
 from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.federation import machines as ma
@@ -54,6 +55,7 @@ INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
 MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineContacts, is_synchronous=False)
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], owner=Owner.PRIMARY)
+MACHINES_DECLARE = write("Machines.Declare", DeclareRequest, int, owner=Owner.DATACENTER)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER,
     is_protected=False)

@@ -32,7 +32,7 @@ from proconsul.federation.membership.authority import (
 )
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
-from proconsul.pki.agent_listings import sign_generation, sign_listing
+from proconsul.pki.agent_listings import sign_listing, sign_own_row
 from proconsul.server.membership_validation import ROLES_BYTES_MAX, UNIX_S_MAX, well_formed
 from tests.support.trust_values import (
     NOW_NS,
@@ -197,7 +197,7 @@ def test_an_enrolment_by_the_known_primary_proves_no_promotion() -> None:
         (TRUST, {"roots": (replace(PRIMARY_SIGNER.root, certificate=TRUST.bundle * 2),)}),
         (TRUST, {"signers": (KnownSigner("dc3", "A"),)}),
         (ENDORSEMENT, {"signer": "A"}),
-        (sign_generation(UNKNOWN_SIGNER.key, GENERATION), {"at_ns": 1}),
+        (sign_own_row(UNKNOWN_SIGNER.key, GENERATION), {"at_ns": 1}),
     ],
 )
 def test_malformed_updates_are_left_out(valid: Row, change: dict[str, Any]) -> None:

@@ -134,7 +134,7 @@ ONE_FAULT = [
         | critical(("port", "web-sidecar-proxy")),
     ),
     (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
-    (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
+    (machine.SERVICE_NOT_RESTORED, {"registrations": ObservedRegistrations({}, [])}),
     (
         machine.PROXY_INCOMPLETE,
         {"registrations": ObservedRegistrations(SERVICES, [], {"p": ["left out"]})},
@@ -217,7 +217,7 @@ def test_no_declared_remedy_silently_needs_a_token_that_the_machine_lacks() -> N
 
 def test_commands_suit_a_machine_with_a_directory_and_without_systemd() -> None:
     local = replace(APP, directory=Path("/srv/a b"), has_units=False)
-    missing = local.found(machine.SERVICE_MISSING, "", "web", instance="web")
+    missing = local.found(machine.SERVICE_NOT_RESTORED, "", "web", instance="web")
     assert (
         remedy_on(local, missing.remedy)
         == "on app, run `proconsul services add web -dir '/srv/a b'`"

@@ -145,7 +145,7 @@ PROXY_INCOMPLETE = Cause(
     "A part of a proxy's configuration, such as an Envoy extension, is left out.",
     investigate("correct the config entry or the registration; the agent's log has all reasons"),
 )
-SERVICE_MISSING = Cause(
+SERVICE_NOT_RESTORED = Cause(
     "added-service-missing",
     Component.SERVICES,
     Severity.CRITICAL,
@@ -175,6 +175,14 @@ EXTERNAL_FAILS = Cause(
         "make sure that {address} runs and admits this machine, or repeat `services add` with"
         " other values for -external, -check or the -tls options"
     ),
+)
+SERVICE_NOT_RESTORED = Cause(
+    "service-not-restored",
+    Component.SERVICES,
+    Severity.WARNING,
+    "A machine lacks a service that was added to its predecessor.",
+    _run("proconsul", "services", "restore")
+    + provided("it is no longer needed", _run("proconsul", "services", "remove", "{instance}")),
 )
 CHECK_FAILS = Cause(
     "local-check-fails",

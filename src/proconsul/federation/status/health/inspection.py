@@ -13,7 +13,10 @@ from msgspec.structs import replace
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.domain.diagnosis.causes import health, storage
+from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.federation.membership_indexes import by_datacenter
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTED_SERVICES, EXPORTS_NAME
 from proconsul.domain.operator.standing import StandingReport
@@ -78,6 +81,7 @@ class Inspector:
                 self._machines(is_quiet), self._replication(is_quiet), signer_faults(context)
             )
             found += (*self._authorities(), *signer, *replication, *machines)
+            found += self._missing_services()
             gateways = context.store.catalog.mesh_gateways().value
             found += GatewayGroup(context.datacenter, gateways).maintenance
             if not is_quiet:  # the console has a screen for these
@@ -176,6 +180,19 @@ class Inspector:
         if context.membership.roles.branches:
             for reason in local_obstacles(context, self._network.gossip).to_any_branch:
                 yield health.BRANCH_OBSTACLE.found(reason, datacenter=context.datacenter)
+
+    def _missing_services(self) -> Iterator[Finding]:
+        record = self._context.membership.current
+        for row in lookup(record.declarations, by_datacenter, self._context.datacenter):
+            machine = record.machines.get(row.id)
+            for service in row.missing if machine and record.is_active(machine) else ():
+                yield SERVICE_NOT_RESTORED.found(
+                    f"{row.node} in {row.datacenter} lacks the service {service.id} of its predecessor",
+                    datacenter=row.datacenter,
+                    node=row.node,
+                    service=service.name,
+                    values={"instance": service.id},
+                )
 
     def _copies(self) -> Iterator[Finding]:
         for copy, original, _ in self._network.witness.fenced():

@@ -37,7 +37,9 @@ OPERATIONS = (
             "its secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for "
             "[autoscaling groups](../how-to/machines.md#autoscaling-groups). A new datacenter "
             "[may need](../how-to/invitations.md#a-branch-or-a-full-member) `Branch` or `Full`. The "
-            "response says whether it is `New`, and has its `Trust`: `branch` or `full`."
+            "response says whether it is `New`, and has its `Trust`: `branch` or `full`. "
+            "`Replaces` names a [predecessor](../how-to/changing-machines.md#replace-it). The response "
+            "then has its grants in `Services`, and its services in `Declared`."
         ),
         needs=["operator:write", "acl:write"],
         body=invitations.InvitationOptions,
@@ -55,8 +57,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Lists the invitations. Each has `ID`, `Datacenter`, `Roles`, `Uses` (the limit), "
-            "`Servers` (how many a new datacenter awaits), `Services`, `Nodes`, `Expires` and "
-            "`Status`."
+            "`Servers` (how many a new datacenter awaits), `Services`, `Replaces`, `Nodes`, "
+            "`Expires` and `Status`."
         ),
         needs=["acl:read"],
         supports=Supports.DC,

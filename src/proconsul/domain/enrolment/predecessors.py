@@ -1,0 +1,105 @@
+"""Decides what a machine takes over from the one that had its name (ADR 87). The rules change nothing.
+
+Every successor learns the declarations, so that it can report what it lacks. It gets the grants only from
+an invitation that names the predecessor.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.enrolment.declarations import ServiceDeclaration
+from proconsul.domain.enrolment.invitations import Predecessor
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_name
+from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.row_maps import lookup
+
+
+def _namesakes(record: Membership, datacenter: str, node: str) -> list[ListedMachine]:
+    """Returns the machines that have had a name in this incarnation. The present or latest one is first."""
+    place = datacenter, record.roles.incarnation(datacenter), node
+    rows = lookup(record.machines, by_name, (datacenter, node))
+    return sorted(
+        (row for row in rows if row.place == place),
+        key=lambda row: (record.is_active(row), row.enrolled_s, row.id),
+        reverse=True,
+    )
+
+
+def remembered(record: Membership, datacenter: str, node: str) -> tuple[ServiceDeclaration, ...]:
+    """Returns the latest declarations under a name, without the names that were withdrawn since.
+
+    A machine that has never declared anything passes those of its predecessor on.
+    """
+    namesakes = _namesakes(record, datacenter, node)
+    for count, machine in enumerate(namesakes, 1):
+        if row := record.declarations.get(machine.id):
+            return tuple(
+                service
+                for service in row.services
+                if not _is_withdrawn(record, namesakes[:count], service.name)
+            )
+    return ()
+
+
+def _is_withdrawn(record: Membership, machines: list[ListedMachine], service: str) -> bool:
+    """Of the machines that were ever granted the name, the first one decides."""
+    grants = (record.grant(row.enrolment_id, service, row.datacenter) for row in machines)
+    return next((grant.is_withdrawn for grant in grants if grant.changes), False)
+
+
+def find_predecessor(record: Membership, datacenter: str, node: str) -> Predecessor:
+    """Returns the last machine of a name, with its present grants. Raises `DomainError` if there is none."""
+    namesakes = _namesakes(record, datacenter, node)
+    if not namesakes or datacenter in record.roles.removed:
+        names = sorted({row.node for row in record.members(datacenter)})
+        listed = f" It has {', '.join(names[:5])}{', ...' if names[5:] else ''}." if names else ""
+        raise DomainError(
+            f"{datacenter} has no machine {node} to replace.{listed} See `proconsul machines list`."
+            " For a machine that has left that list, give -role and -service instead"
+        )
+    machine = namesakes[0]
+    granted = record.granted(datacenter).get(machine.enrolment_id, ())
+    return Predecessor(
+        machine,
+        grants=tuple(name for name in granted if name != EDGE_SERVICE),
+        services=None if record.is_active(machine) else remembered(record, datacenter, node),
+    )
+
+
+def check_successor(record: Membership, predecessor: Predecessor, node: str, key_id: str) -> None:
+    """Raises `EnrolmentRefusedError` unless this machine ends the predecessor, and no other one."""
+    former = predecessor.machine
+    if node != former.node:
+        raise EnrolmentRefusedError(
+            f"the invitation replaces {former.node}, and admits no other name: leave -node out"
+        )
+    holders = record.members(former.datacenter, node)
+    if any(row.enrolment_id != former.enrolment_id and row.key_id != key_id for row in holders):
+        raise EnrolmentRefusedError(
+            f"another machine has replaced {node} since the invitation was created: create a new one"
+            f" with `proconsul federation invite -replace {node} {former.datacenter}`"
+        )
+
+
+def carried_grants(record: Membership, predecessor: Predecessor) -> tuple[str, ...]:
+    """Returns those of an invitation's grants that nobody has withdrawn since."""
+    former = predecessor.machine
+    if former.id not in record.machines and predecessor.services is None:
+        return ()  # It was active then, and its withdrawals were pruned with it.
+    since = [
+        row
+        for row in _namesakes(record, former.datacenter, former.node)
+        if row.enrolled_s >= former.enrolled_s
+    ]
+    return tuple(name for name in predecessor.grants if not _is_withdrawn(record, since, name))
+
+
+def inherited(
+    record: Membership, machine: ListedMachine, predecessor: Predecessor | None
+) -> tuple[ServiceDeclaration, ...]:
+    """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's."""
+    if predecessor and predecessor.services and predecessor.machine.id not in record.machines:
+        return predecessor.services
+    return remembered(record, machine.datacenter, machine.node)

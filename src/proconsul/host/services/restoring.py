@@ -1,0 +1,92 @@
+"""Turns a predecessor's declarations into requests for the planner of `services add` (ADR 87)."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+from proconsul.client import ApiError
+from proconsul.domain.enrolment.declarations import ESSENTIAL, ServiceDeclaration
+from proconsul.domain.mesh.upstream_names import UpstreamName
+from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
+from proconsul.host.services import definition, lifecycle, service_options
+from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.host.services.planning import InstanceRequest
+from proconsul.host.services.service_tokens import NameNotGrantedError
+from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.util.command_errors import CommandError
+
+RETRY_S = 1.0
+
+
+def restore(
+    machine: Installed, declared: ServiceDeclaration, deadline: float, report: Progress
+) -> Definition:
+    """Adds one instance. Raises `CommandError`, `ProconsulError` and `OSError`.
+
+    Until the monotonic `deadline`, it waits for a leader and for the grants of a new machine.
+    """
+    if needed := sorted(ESSENTIAL.intersection(declared.omitted)):
+        raise CommandError(
+            f"Its {' and '.join(needed)} cannot be remembered. Complete the command above, and run it"
+        )
+    while True:
+        try:
+            return lifecycle.add(machine, _request(machine, declared, report), report)
+        except (ApiError, NameNotGrantedError):
+            if time.monotonic() >= deadline:
+                raise
+        time.sleep(RETRY_S)
+
+
+def _request(machine: Installed, declared: ServiceDeclaration, report: Progress) -> InstanceRequest:
+    """An instance that exists is only repaired. Present config entries outrank the declaration."""
+    protocol = service_options.restorable_protocol(machine, declared.name, declared.protocol)
+    request = replace(
+        request_for(declared),
+        is_repair=definition.path_of(machine.folder, declared.id).exists(),
+        protocol=protocol,
+        choice=service_options.restorable_choice(machine, declared.name, declared.separate),
+    )
+    if declared.timeout_ms and not service_options.speaks_http(machine, declared.name, protocol):
+        report(f"==> Warning: {declared.id} gets no -timeout, because its protocol is tcp now")
+        return replace(request, timeout_ms=None)
+    return request
+
+
+def request_for(declared: ServiceDeclaration) -> InstanceRequest:
+    """Returns the options of the instance itself. The request never grants its name."""
+    external = ExternalTarget(
+        host=declared.external_host,
+        port=declared.port,
+        uses_tls=declared.tls or bool(declared.tls_server_name),
+        server_name=declared.tls_server_name,
+    )
+    upstreams = (
+        DeclaredUpstream(
+            name=name.service,
+            datacenter=name.datacenter,
+            peer=name.peer,
+            port=row.port,
+            name_port=row.name_port,
+            leaves_short_name=row.leaves_short_name,
+        )
+        for row in declared.upstreams
+        if (name := UpstreamName.parse(row.name))
+    )
+    return InstanceRequest(
+        name=declared.name,
+        id=declared.id,
+        port=None if external.host else declared.port,
+        address="" if external.host else declared.address,
+        check_path=declared.check,
+        upstreams=tuple(upstreams),
+        upstream_bind=declared.upstream_bind,
+        tags=declared.tags,
+        meta=declared.meta or {},
+        external=external if external.host else None,
+        timeout_ms=declared.timeout_ms or None,
+        name_port=declared.name_port if declared.port else 0,
+        may_grant=False,
+    )
