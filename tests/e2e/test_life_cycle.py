@@ -30,6 +30,8 @@ _BLOCKS = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "README.md").read_text(enco
 FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
     part.strip() for block in _BLOCKS[:2] for part in block.split("\n\n")
 )
+INVITE_APP1 = "proconsul federation invite dc2 -role client -service api"
+JOIN_APP1 = "proconsul setup -join - -node app1"
 CALL_BY_PORT = "curl -s localhost:20000/health"
 STEPS = steps_of("how-to/changing-machines.md") | steps_of("tutorials/install.md")
 HEAL_S = 120.0
@@ -121,13 +123,15 @@ def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine])
     _until_works(first, second)
 
     second.types("proconsul services remove api")
-    _join(third, STEPS["replace"], first.types(STEPS["invite_replacement"]))
+    _join(third, JOIN_APP1, first.types(INVITE_APP1))
     third.types(ADD_API, SLOW_S)
     _until_works(first, third)
     power_off(third)
     until_seen(first, "proconsul status", "app1 is listed, but is not alive", HEAL_S)
-    _join(fourth, STEPS["replace"], first.types(STEPS["invite_replacement"]))
-    fourth.types(ADD_API, SLOW_S)
+    join, restore = STEPS["replace"].strip().splitlines()
+    _join(fourth, join, first.types(STEPS["invite_replacement"]))
+    assert re.search(r"! +Service api +is missing", fourth.tries("proconsul status")[0])
+    assert "api is in the mesh" in fourth.types(f"{restore} < /dev/null", SLOW_S)
     _until_works(first, fourth)
 
     _join(fourth, STEPS["add_role"], first.types(STEPS["invite_role"]))
@@ -270,7 +274,7 @@ def test_the_call_also_outlasts_power_cuts_and_the_loss_of_the_only_server(
     third.types(ADD_API, SLOW_S)
     _until_works(first, third)
 
-    _join(fourth, STEPS["replace"], first.types(STEPS["invite_replacement"]))
+    _join(fourth, JOIN_APP1, first.types(INVITE_APP1))
     for machine, roles in ((fourth, "server,gateway"), (third, "client")):
         invitation = first.types(f"proconsul federation invite dc2 -role {roles}")
         _join(machine, f"proconsul setup -join - -role {roles}", invitation)

@@ -13,18 +13,17 @@ from itertools import count
 from typing import Any
 
 import pytest
-
-from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
-from proconsul.pki.agent_listings import sign_own_row
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import asdict
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
+from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http.routes import routes
 from proconsul.pki.agent_ca import signing_request
+from proconsul.pki.agent_listings import sign_own_row
 from proconsul.pki.agent_proofs import sign_request
 from proconsul.rpc.methods import METHODS
 from proconsul.runtime.shield import WriteShield

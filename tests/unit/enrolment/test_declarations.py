@@ -107,9 +107,13 @@ def test_a_service_that_was_registered_by_hand_is_not_declared() -> None:
 
 @settings(max_examples=40)
 @given(st.text(max_size=12), st.integers(-1, 70000), st.sampled_from([1, 300]))
-def test_any_edit_yields_a_valid_row_that_names_the_service(text: str, port: int, count: int) -> None:
+def test_any_edit_yields_a_valid_row_that_names_the_service(
+    text: str, port: int, count: int
+) -> None:
     upstreams = DeclaredUpstream(text, text, port), DeclaredUpstream("db", "", 5000)
-    edited = changed(WEB, address=text, tags=(text, "x" * 400), meta={text: text}, upstreams=upstreams)
+    edited = changed(
+        WEB, address=text, tags=(text, "x" * 400), meta={text: text}, upstreams=upstreams
+    )
     [declaration] = declared(changed(edited, port=port).document())
     kept = within_limits([replace(declaration, id=f"web-{at}") for at in range(count)])
     assert are_valid(kept)

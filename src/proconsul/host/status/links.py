@@ -36,8 +36,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         # Peers, API gateways and this machine's own names and services have their rows.
         shown = {health.NAMESAKES, *declared_in(vars(edge))}
         findings = [
-            each for each in findings_of(report) if not each.peer and each.cause not in shown
-            if (each.cause, each.datacenter, each.node) != (SERVICE_NOT_RESTORED, here, machine.node.lower())
+            each
+            for each in findings_of(report)
+            if not each.peer and each.cause not in shown
+            if (each.cause, each.datacenter, each.node)
+            != (SERVICE_NOT_RESTORED, here, machine.node.lower())
         ]
         yield from _datacenter_rows(here, report, findings, is_healthy=report.healthy)
         yield from map(peer_row, report.peering.peers if report.peering else ())
