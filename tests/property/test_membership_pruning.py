@@ -8,6 +8,7 @@ from functools import reduce
 
 import pytest
 
+from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.federation.exclusions import service_revocations, sparing
@@ -49,6 +50,7 @@ def _any_row(rng: random.Random) -> Row:
             ListedMachine("dc1", "n", key, enrolment, (), number, "", rng.randrange(2)),
             ListedToken(key, enrolment, "dc1", number, "n", "", ""),
             Generation("dc1", "n", key, Lineage(), number),
+            Declarations("dc1", "n", key, number, (ServiceDeclaration("web", enrolment),)),
             Grant(scope + key, "web", number, rng.randrange(2), rng.randrange(2)),
             Revocation(kind, scope + subject, number),
             Revocation(Revoked.MACHINE, key, number, rng.choice(("", PRUNED))),

@@ -142,6 +142,7 @@ def _is_text(text: str) -> bool:
 def _is_meta(meta: dict[str, str]) -> bool:
     return (
         RESERVED_META.isdisjoint(meta)
+        and list(meta) == sorted(meta)  # Equal rows must have equal hashes.
         and all(map(_is_text, (*meta, *meta.values())))
         and check_service_meta("", meta) is None
     )
@@ -162,8 +163,8 @@ def are_valid(services: Sequence[ServiceDeclaration]) -> bool:
     """Returns True if one machine may declare all of these."""
     return (
         len({row.id for row in services}) == len(services) <= INSTANCES_MAX
-        and len(json.encode(services)) <= SERVICES_BYTES_MAX
         and all(row.has_valid_names and not row.invalid_parts() for row in services)
+        and len(json.encode(services)) <= SERVICES_BYTES_MAX
     )
 
 

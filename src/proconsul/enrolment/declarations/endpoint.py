@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 
 from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.errors import DomainError, PermissionDeniedError
@@ -24,9 +23,8 @@ class DeclarationKeeper:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._changes = defaultdict[str, TokenBucket](
-            lambda: TokenBucket(CHANGES_PER_S, CHANGES_BURST)
-        )
+        self._changes: dict[str, TokenBucket] = {}
+        """By the ID of the row."""
 
     async def declare(self, request: DeclareRequest, _call: Call) -> int:
         """Returns 0 once the record has these declarations, or else the version that they must exceed."""
@@ -49,7 +47,15 @@ class DeclarationKeeper:
                 return known.version
         if context.is_branch and not any(fitting_declarations(record, row.datacenter, [row])):
             raise DomainError(f"the machines of {row.datacenter} have declared too many services")
-        if not self._changes[row.node].take(asyncio.get_running_loop().time()):
+        if not self._may_change(record, row.id):
             raise DomainError(f"the services of {row.node} change too often: try again")
         await context.membership.commit(row)
         return 0
+
+    def _may_change(self, record: Membership, row_id: str) -> bool:
+        if row_id not in self._changes:
+            self._changes = {
+                key: rate for key, rate in self._changes.items() if key in record.machines
+            }
+            self._changes[row_id] = TokenBucket(CHANGES_PER_S, CHANGES_BURST)
+        return self._changes[row_id].take(asyncio.get_running_loop().time())

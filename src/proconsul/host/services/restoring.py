@@ -27,7 +27,8 @@ def restore(
 
     Until the monotonic `deadline`, it waits for a leader and for the grants of a new machine.
     """
-    if needed := sorted(ESSENTIAL.intersection(declared.omitted)):
+    needed = sorted(ESSENTIAL.intersection(declared.omitted))
+    if needed and not _exists(machine, declared):
         raise CommandError(
             f"Its {' and '.join(needed)} cannot be remembered. Complete the command above, and run it"
         )
@@ -40,12 +41,16 @@ def restore(
         time.sleep(RETRY_S)
 
 
+def _exists(machine: Installed, declared: ServiceDeclaration) -> bool:
+    return definition.path_of(machine.folder, declared.id).exists()
+
+
 def _request(machine: Installed, declared: ServiceDeclaration, report: Progress) -> InstanceRequest:
     """An instance that exists is only repaired. Present config entries outrank the declaration."""
     protocol = service_options.restorable_protocol(machine, declared.name, declared.protocol)
     request = replace(
         request_for(declared),
-        is_repair=definition.path_of(machine.folder, declared.id).exists(),
+        is_repair=_exists(machine, declared),
         protocol=protocol,
         choice=service_options.restorable_choice(machine, declared.name, declared.separate),
     )

@@ -55,8 +55,10 @@ def restorable_choice(machine: Installed, name: str, was_separate: bool) -> str:
         return ""
     here = machine.config.datacenter
     entry = _failover(machine, name)
-    if entry and not MANAGED_BY.items() <= entry.meta.items():  # It is an operator's.
-        return ""
+    if not (entry or was_separate):
+        entry = _failover(machine, "*")
+    if entry and not MANAGED_BY.items() <= entry.meta.items():  # An operator has written it.
+        return _choice(entry, here)
     if entry and here in entry.datacenters:
         return SHARED
     if was_separate or (entry and here in entry.separate):

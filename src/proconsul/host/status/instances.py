@@ -92,7 +92,7 @@ def _added_finding(
     added = service.definition
     if added.id not in registered.services:
         return machine.found(
-            causes.SERVICE_NOT_RESTORED, "not registered", added.name, instance=added.id
+            causes.SERVICE_MISSING, "not registered", added.name, instance=added.id
         )
     if not service.has_valid_token:
         state = "its token is not valid, so its sidecar gets no updates"

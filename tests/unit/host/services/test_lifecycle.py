@@ -22,6 +22,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     """It has the instances v1 and v2 of `web`."""
     folder = tmp_path / "config"
     machine = Mock(folder=folder, directory=tmp_path, has_units=False, lacks_sockets=lambda: False)
+    machine.config.data_dir = tmp_path
     monkeypatch.setattr(lifecycle, "drain_for_removal", Mock())
     monkeypatch.setattr(service_tokens, "retire", machine.retire)
     (folder / "tokens").mkdir(parents=True)

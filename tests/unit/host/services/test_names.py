@@ -35,6 +35,7 @@ class Site:
         self._clock = count(1)
         self.machine = Mock(folder=directory / "config", directory=directory, lacks_sockets=bool)
         self.machine.name = "dc1/m1"
+        self.machine.config.data_dir = directory
         self.machine.config.domain = "consul."
         self.machine.config.ports.sidecar_range = (21000, 21255)
         self.machine.config.ports.http = 8500
@@ -75,7 +76,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     site.hosts.write_bytes(FOREIGN)
     monkeypatch.setattr("proconsul.host.services.name_ports.APPEAR_S", 0)
     monkeypatch.setattr(ports, "listeners", site.listeners)
-    monkeypatch.setattr(lifecycle, "_install", lambda *given: lifecycle._register(*given[:2]))
+    monkeypatch.setattr(lifecycle, "_install", lambda *given, **_: lifecycle._register(*given[:2]))
     monkeypatch.setattr(lifecycle, "drain_for_removal", site.machine.drain)
     monkeypatch.setattr(lifecycle, "service_tokens", Mock())
     return site

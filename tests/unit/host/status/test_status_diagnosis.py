@@ -23,6 +23,7 @@ from proconsul.domain.diagnosis.causes import (
     snapshots,
 )
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
+from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -134,7 +135,8 @@ ONE_FAULT = [
         | critical(("port", "web-sidecar-proxy")),
     ),
     (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
-    (machine.SERVICE_NOT_RESTORED, {"registrations": ObservedRegistrations({}, [])}),
+    (machine.SERVICE_NOT_RESTORED, {"missing": [ServiceDeclaration("till", "till")]}),
+    (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
     (
         machine.PROXY_INCOMPLETE,
         {"registrations": ObservedRegistrations(SERVICES, [], {"p": ["left out"]})},
@@ -217,7 +219,7 @@ def test_no_declared_remedy_silently_needs_a_token_that_the_machine_lacks() -> N
 
 def test_commands_suit_a_machine_with_a_directory_and_without_systemd() -> None:
     local = replace(APP, directory=Path("/srv/a b"), has_units=False)
-    missing = local.found(machine.SERVICE_NOT_RESTORED, "", "web", instance="web")
+    missing = local.found(machine.SERVICE_MISSING, "", "web", instance="web")
     assert (
         remedy_on(local, missing.remedy)
         == "on app, run `proconsul services add web -dir '/srv/a b'`"

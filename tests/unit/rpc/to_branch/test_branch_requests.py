@@ -28,6 +28,7 @@ NO_CREDENTIALS = {
     "ACLTokenGetRequest.token_id_type",
     "ACLAuthMethodSetRequest.auth_method.token_locality",
     "CARequest.roots.private_key_type",
+    "DeclareRequest.row.key_id",
     "KVSRequest.dir_ent.key",
     "KeyRequest.key",
     "TxnRequest.ops.kv.dir_ent.key",

@@ -145,7 +145,7 @@ PROXY_INCOMPLETE = Cause(
     "A part of a proxy's configuration, such as an Envoy extension, is left out.",
     investigate("correct the config entry or the registration; the agent's log has all reasons"),
 )
-SERVICE_NOT_RESTORED = Cause(
+SERVICE_MISSING = Cause(
     "added-service-missing",
     Component.SERVICES,
     Severity.CRITICAL,
