@@ -180,7 +180,9 @@ def test_a_plain_invitation_carries_no_grant_and_restore_makes_none(federation: 
     assert "machines grant dc2/t1 till" in restore(t1, "-wait 2s").output
     await_row(s1, t1, "", missing="till")
     assert grants_of(t1) == []
-    assert "lacks the service till" in t1.try_run("federation status").output
+    scrape = "/v1/internal/federation/metrics"
+    federation.until(lambda: b'cause="service-not-restored"' in s1.http("GET", scrape).body)
+    assert "proconsul services restore" in s1.try_run("federation status dc2").output
     assert t1.as_root("services remove till")
     await_row(s1, t1, "")
     assert "Everything works" in federation.until(lambda: t1.as_root("status")).output

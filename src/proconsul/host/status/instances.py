@@ -31,9 +31,7 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     registered = observed.registrations
     for lacking in observed.missing:
         state = "is missing: it ran on the machine that this one has replaced"
-        finding = machine.found(
-            causes.SERVICE_NOT_RESTORED, state, lacking.name, instance=lacking.id
-        )
+        finding = machine.found(causes.SERVICE_NOT_RESTORED, state, lacking.name)
         yield StatusRow.of(f"Service {lacking.id}", finding)
     if isinstance(registered, Unobserved):
         subjects = [f"Service {service.definition.id}" for service in observed.services]

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import (
     certificates,
     health,
+    machine,
     maintenance,
     replication,
     routes,
@@ -44,6 +45,7 @@ OWN_CAUSES = {
         health.MACHINE_TOKEN,
         health.PROXY_TOKEN,
         health.UNCHECKED,
+        machine.SERVICE_NOT_RESTORED,
         replication.FAILS,
         routes.CLOCK_SKEW,
         routes.DETOUR,

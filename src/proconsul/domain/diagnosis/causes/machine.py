@@ -182,7 +182,7 @@ SERVICE_NOT_RESTORED = Cause(
     Severity.WARNING,
     "A machine lacks a service that was added to its predecessor.",
     _run("proconsul", "services", "restore")
-    + provided("it is no longer needed", _run("proconsul", "services", "remove", "{instance}")),
+    + provided("a service is no longer needed", _run("proconsul", "services", "remove", "ID")),
 )
 CHECK_FAILS = Cause(
     "local-check-fails",

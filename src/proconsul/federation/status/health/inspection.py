@@ -191,7 +191,6 @@ class Inspector:
                     datacenter=row.datacenter,
                     node=row.node,
                     service=service.name,
-                    values={"instance": service.id},
                 )
 
     def _copies(self) -> Iterator[Finding]:
