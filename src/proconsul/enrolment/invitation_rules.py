@@ -10,7 +10,6 @@ from proconsul.domain.enrolment.machines import (
     Applicant,
     describe_roles,
 )
-from proconsul.domain.enrolment.predecessors import carried_grants
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_invitation, by_kind
@@ -18,6 +17,7 @@ from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.tombstones import fingerprint
+from proconsul.enrolment.predecessors import carried_grants
 from proconsul.wire.gotime import format_time
 
 REMEDY = "create a new one with `proconsul federation invite`"

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.enrolment import invitations as inv
-from proconsul.domain.enrolment import predecessors
 from proconsul.domain.enrolment.grants import check_names
 from proconsul.domain.enrolment.machines import (
     CLIENT,
@@ -32,6 +31,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import invitation_rules as rules
+from proconsul.enrolment import predecessors
 from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
@@ -64,7 +64,7 @@ async def create(
 ) -> inv.InviteResponse:
     """Stores an invitation and the `admitting` roles. Raises `DomainError` if no machine could use it."""
     predecessor = _predecessor(context, request) if request.replaces else None
-    wanted = request.roles or (predecessor.machine.roles if predecessor else ())
+    wanted = request.roles or (predecessor.roles if predecessor else ())
     roles = tuple(role for role in ROLES if role in wanted) or (SERVER, GATEWAY)
     pins = tuple(map(pin_of, trusted_roots(context)))
     is_branch = admitting.is_branch(site.datacenter)
@@ -131,8 +131,12 @@ def _predecessor(context: ServerContext, request: inv.InviteRequest) -> inv.Pred
     record = context.membership.refresh()
     found = predecessors.find_predecessor(record, request.target, request.replaces)
     check_names({*found.grants, *request.services})
-    held = found.machine.roles
-    if request.roles and record.is_active(found.machine) and set(held) - {CLIENT, *request.roles}:
+    held = found.roles
+    if (
+        request.roles
+        and record.members(request.target, found.node)
+        and set(held) - {CLIENT, *request.roles}
+    ):
         raise DomainError(
             f"{request.replaces} is {describe_roles(held)}: give all these roles, or leave -role out"
         )
@@ -247,7 +251,7 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
         expires=rules.format_expiry(invitation),
         status=inv.USED if is_used else status,
         services=rules.granted_by(record, invitation),
-        replaces=invitation.replaces.machine.node if invitation.replaces else "",
+        replaces=invitation.replaces.node if invitation.replaces else "",
     )
 
 

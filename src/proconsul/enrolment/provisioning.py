@@ -27,7 +27,6 @@ from proconsul.domain.enrolment.machines import (
     describe_roles,
     serves_federation,
 )
-from proconsul.domain.enrolment.predecessors import inherited
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership import Membership
@@ -38,6 +37,7 @@ from proconsul.enrolment import grants
 from proconsul.enrolment import roles as role_changes
 from proconsul.enrolment.agent_ca import listing
 from proconsul.enrolment.agent_ca.signing import ca_state, issue
+from proconsul.enrolment.predecessors import inherited
 from proconsul.enrolment.sites import primary_gateways
 from proconsul.enrolment.tokens import issue_tokens, reconcile
 from proconsul.pki.agent_ca import key_id_of

@@ -19,7 +19,6 @@ from proconsul.domain.enrolment.machines import (
     Machine,
     Site,
 )
-from proconsul.domain.enrolment.predecessors import check_successor
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.enrolment import (
@@ -31,6 +30,7 @@ from proconsul.enrolment import (
     tokens,
 )
 from proconsul.enrolment.edge_role import check_edge
+from proconsul.enrolment.predecessors import check_successor
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext

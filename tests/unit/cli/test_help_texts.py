@@ -42,6 +42,7 @@ _NOT_ALONE = (
     "services add",
     "services names",
     "services remove",
+    "services restore",
     "status",
     "acl recover",
 )

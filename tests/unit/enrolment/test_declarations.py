@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from proconsul.cli.machine import services as command
 from proconsul.config.goflags import parse
 from proconsul.domain.api.json_decode import decode_service_definition
-from proconsul.domain.enrolment import predecessors
 from proconsul.domain.enrolment.declarations import (
     Declarations,
     ServiceDeclaration,
@@ -32,6 +31,7 @@ from proconsul.domain.federation.membership_rows import ListedMachine, Revocatio
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
 from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.enrolment import predecessors
 from proconsul.enrolment.declarations.from_definitions import declare_all, within_limits
 from proconsul.host.services import planning
 from proconsul.host.services.definition import DeclaredUpstream, Definition

@@ -21,7 +21,6 @@ from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.grants import check_grantable, check_names
 from proconsul.domain.enrolment.machines import CLIENT, NODE_NAME, ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
 
@@ -120,9 +119,14 @@ def hash_secret(secret: str) -> str:
 
 
 class Predecessor(msgspec.Struct, frozen=True):
-    """The machine that an invitation replaces."""
+    """The machine that an invitation replaces. The first fields are those of its `ListedMachine`."""
 
-    machine: ListedMachine
+    datacenter: str
+    node: str
+    key_id: str
+    enrolment_id: str
+    enrolled_s: int
+    roles: tuple[str, ...]
     grants: tuple[str, ...]
     """Its names when the invitation was created. The operator has seen these, so no later one is carried."""
     services: tuple[ServiceDeclaration, ...] | None

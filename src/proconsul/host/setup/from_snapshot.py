@@ -26,11 +26,11 @@ from proconsul.domain.enrolment.machines import (
     SERVICE_OF_ROLE,
     token_kinds,
 )
-from proconsul.domain.enrolment.predecessors import remembered
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
+from proconsul.enrolment.predecessors import remembered
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore

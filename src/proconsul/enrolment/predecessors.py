@@ -62,15 +62,19 @@ def find_predecessor(record: Membership, datacenter: str, node: str) -> Predeces
     machine = namesakes[0]
     granted = record.granted(datacenter).get(machine.enrolment_id, ())
     return Predecessor(
-        machine,
+        datacenter=datacenter,
+        node=node,
+        key_id=machine.key_id,
+        enrolment_id=machine.enrolment_id,
+        enrolled_s=machine.enrolled_s,
+        roles=machine.roles,
         grants=tuple(name for name in granted if name != EDGE_SERVICE),
         services=None if record.is_active(machine) else remembered(record, datacenter, node),
     )
 
 
-def check_successor(record: Membership, predecessor: Predecessor, node: str, key_id: str) -> None:
+def check_successor(record: Membership, former: Predecessor, node: str, key_id: str) -> None:
     """Raises `EnrolmentRefusedError` unless this machine ends the predecessor, and no other one."""
-    former = predecessor.machine
     if node != former.node:
         raise EnrolmentRefusedError(
             f"the invitation replaces {former.node}, and admits no other name: leave -node out"
@@ -83,23 +87,26 @@ def check_successor(record: Membership, predecessor: Predecessor, node: str, key
         )
 
 
-def carried_grants(record: Membership, predecessor: Predecessor) -> tuple[str, ...]:
+def _is_pruned(record: Membership, former: Predecessor) -> bool:
+    return record.machine(former.datacenter, former.node, former.key_id) is None
+
+
+def carried_grants(record: Membership, former: Predecessor) -> tuple[str, ...]:
     """Returns those of an invitation's grants that nobody has withdrawn since."""
-    former = predecessor.machine
-    if former.id not in record.machines and predecessor.services is None:
+    if _is_pruned(record, former) and former.services is None:
         return ()  # It was active then, and its withdrawals were pruned with it.
     since = [
         row
         for row in _namesakes(record, former.datacenter, former.node)
         if row.enrolled_s >= former.enrolled_s
     ]
-    return tuple(name for name in predecessor.grants if not _is_withdrawn(record, since, name))
+    return tuple(name for name in former.grants if not _is_withdrawn(record, since, name))
 
 
 def inherited(
     record: Membership, machine: ListedMachine, predecessor: Predecessor | None
 ) -> tuple[ServiceDeclaration, ...]:
     """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's."""
-    if predecessor and predecessor.services and predecessor.machine.id not in record.machines:
+    if predecessor and predecessor.services and _is_pruned(record, predecessor):
         return predecessor.services
     return remembered(record, machine.datacenter, machine.node)
