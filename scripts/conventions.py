@@ -17,7 +17,7 @@ FOLDERS = ("src", "scripts", "bench", "packaging", "tests")
 PACKAGE = "src/proconsul/"
 API_USERS = tuple(
     f"{PACKAGE}{folder}/"
-    for folder in ("cli", "host", "migration", "publishing", "mesh/builtin_proxy")
+    for folder in ("cli", "gitops", "host", "migration", "publishing", "mesh/builtin_proxy")
 )
 """The folders that must reach an agent through the methods of `proconsul.client`."""
 LINUX_USERS = tuple(

@@ -26,6 +26,7 @@ from proconsul.domain.mesh.discovery_chain.graph import (
 )
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.mesh.config_entries.acme import require_one_account
 from proconsul.mesh.config_entries.intentions import require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, refuse
@@ -68,9 +69,10 @@ def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
         refuse(too_long("Meta in all Sources", copies, REPEATED_BYTES_MAX))
 
 
-def check_permissive(store: Store, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if the entry turns permissive mode on, and the entry `mesh` does not allow it."""
+def check_among_others(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if other entries forbid this one. `config apply` orders its writes by it, too."""
     refuse(permissive_problem(store.tables, entry))
+    require_one_account(store, entry)
 
 
 def check_ingress_policy(store: Store, entry: c.ConfigEntry) -> None:

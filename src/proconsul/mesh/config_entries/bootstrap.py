@@ -16,7 +16,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
-from proconsul.mesh.config_entries.admission import check_permissive
+from proconsul.mesh.config_entries.admission import check_among_others
 from proconsul.mesh.config_entries.destinations import has_rows
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
@@ -47,7 +47,7 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
         if entry.KIND in LATER_KINDS and not _can_have(context, entry):
             continue
         try:
-            check_permissive(context.store, entry)
+            check_among_others(context.store, entry)
             if problem := context.raft_servers().unstorable(requirements(entry)):
                 raise RequestError(problem.reason)
             export_graph.check(context.store.tables, entry.KIND, entry.name, entry)

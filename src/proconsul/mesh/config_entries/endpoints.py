@@ -23,14 +23,14 @@ from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICA
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.requirements import unsupported_fields_in
-from proconsul.mesh.config_entries.acme import delete_issued, require_one_account
+from proconsul.mesh.config_entries.acme import delete_issued
 from proconsul.mesh.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
+    check_among_others,
     check_chain_sizes,
     check_derived_rows,
     check_ingress_policy,
-    check_permissive,
     require_certificate_support,
     require_for_entries,
 )
@@ -112,8 +112,7 @@ class ConfigEntries:
             elif may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
-            check_permissive(context.store, entry)
-            require_one_account(context.store, entry)
+            check_among_others(context.store, entry)
             return await self._commit(self.refuse_unreadable(request))
 
     async def _commit(self, request: ce.ConfigEntryRequest) -> bool:

@@ -46,17 +46,23 @@ def authorize_extensions(store: Store, entry: c.ConfigEntry, authorizer: Authori
     raise MeshWriteDeniedError(f'{action}. Use a token with mesh = "write", or keep the setting')
 
 
+def check_guarded_protocol(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `InvalidEntryError` if a service's required extension would skip the calls of its protocol."""
+    is_of_service = isinstance(entry, c.ServiceConfigEntry)
+    for guard in inbound_guards(_extensions_of(entry)) if is_of_service else ():
+        if guard.skips_other_protocol and guard.protocol != _protocol(store, entry):
+            raise InvalidEntryError(
+                f"a required extension filters {guard.protocol} calls, so set Protocol to that"
+            )
+
+
 async def check_extensions(context: ServerContext, entry: c.ConfigEntry) -> None:
     """Raises `InvalidEntryError` or `RequestError` if the extensions of a valid entry could not work."""
     if not (extensions := _extensions_of(entry)):
         return
     guards = inbound_guards(extensions)
     is_of_service = isinstance(entry, c.ServiceConfigEntry)
-    for guard in guards if is_of_service else ():
-        if guard.skips_other_protocol and guard.protocol != _protocol(context.store, entry):
-            raise InvalidEntryError(
-                f"a required extension filters {guard.protocol} calls, so set Protocol to that"
-            )
+    check_guarded_protocol(context.store, entry)
     if extensions == _extensions_of(context.store.config_entries.find(entry.KIND, entry.name)):
         return
     replicas = context.replicas

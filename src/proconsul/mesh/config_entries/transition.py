@@ -75,7 +75,7 @@ class _Trial:
         self._entries = self._tables.config_entries
         self.operations: list[EntryOperation] = []
         for key, entry in start.items():
-            self._store(key, entry)
+            place_entry(self._tables, key, entry)
         self._approach(self._with_stand_ins(start))
         self._write_gateways(self._with_stand_ins(goal))
         self._approach(goal)
@@ -138,18 +138,20 @@ class _Trial:
         except StateError:
             return False
         self.operations.append((c.UPSERT if entry else c.DELETE, named))
-        self._store(key, entry)
+        place_entry(self._tables, key, entry)
         return True
 
-    def _store(self, key: EntryKey, entry: c.ConfigEntry | None) -> None:
-        references = self._tables.config_references
-        if old := self._entries.pop(key, None):
-            for service in old.related_services():
-                del references[service][key]
-        if entry:
-            self._entries[key] = entry
-            for service in entry.related_services():
-                references.setdefault(service, {})[key] = None
+
+def place_entry(tables: Tables, key: EntryKey, entry: c.ConfigEntry | None) -> None:
+    """Stores or removes an entry in tables that serve only for a simulation. It checks nothing."""
+    references = tables.config_references
+    if old := tables.config_entries.pop(key, None):
+        for service in old.related_services():
+            del references[service][key]
+    if entry:
+        tables.config_entries[key] = entry
+        for service in entry.related_services():
+            references.setdefault(service, {})[key] = None
 
 
 def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: EntriesByKey) -> EntriesByKey:

@@ -1,0 +1,159 @@
+"""The form in which files and stored entries are compared: what a user would write, and nothing else.
+
+It has no defaults, indexes, statuses or notes of our commands. It follows the declarations of the fields, so
+a new kind needs nothing here.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, field
+from functools import cached_property
+from hashlib import sha256
+from typing import Any
+
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+from proconsul.domain.codec.json_view import View, json_view
+from proconsul.domain.fields import RAFT_INDEXES, Field, declared_fields
+from proconsul.domain.golang.json import to_json
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    SOURCE_CONSUL,
+    SOURCE_DATACENTER,
+)
+from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
+from proconsul.mesh.config_entries.transition import EntryKey, key_of
+from proconsul.util.command_errors import CommandError
+
+HIDDEN = "<hidden>"
+"""Stands for a secret key. In a file, it means the key that is stored."""
+_NOTE_PREFIX = "proconsul-"
+_PRIVATE_KEY = re.compile(
+    r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----.*?(-----END [A-Z0-9 ]*PRIVATE KEY-----\s*|\Z)",
+    re.DOTALL,
+)
+_DIGEST_CHARS = 16
+
+
+@dataclass(frozen=True, repr=False)
+class EntryVersion:
+    """A normalised entry from a file or from the primary. Only the latter has indexes and notes."""
+
+    entry: kinds.ConfigEntry
+    notes: dict[str, str] = field(default_factory=dict)
+    """The metadata that our commands keep for themselves. It is no part of `entry`."""
+
+    @classmethod
+    def of(cls, raw: View) -> EntryVersion:
+        """Decodes JSON or HCL. Raises `ConfigEntryError` or `WeakDecodeError`."""
+        entry = from_map(raw).normalize().replacing(None)
+        meta = entry.meta or {}
+        notes = {key: value for key, value in meta.items() if key.startswith(_NOTE_PREFIX)}
+        return cls(replace(entry, meta={key: meta[key] for key in meta if key not in notes}), notes)
+
+    @property
+    def key(self) -> EntryKey:
+        return key_of(self.entry)
+
+    @property
+    def title(self) -> str:
+        """The kind and the name, for messages."""
+        return f"{self.entry.KIND} {self.entry.name}"
+
+    @cached_property
+    def document(self) -> View:
+        """The JSON that `config write` would take, with secret keys."""
+        view = {"Kind": self.entry.KIND} | _sparse(self.entry, json_view(self.entry))
+        return dict(json.loads(to_json(view)))
+
+    @cached_property
+    def public(self) -> View:
+        """The document with `HIDDEN` in place of each secret key."""
+        return dict(_redact(self.document))
+
+    @cached_property
+    def digest(self) -> str:
+        """Tells versions apart. It covers no secret, since many tokens can read it."""
+        return sha256(_encode(self.public).encode()).hexdigest()[:_DIGEST_CHARS]
+
+    @property
+    def lacks_secrets(self) -> bool:
+        """True if a secret key is hidden."""
+        return HIDDEN in _encode(self.document)
+
+    def is_like(self, other: EntryVersion) -> bool:
+        """Returns True if the contents are equal. A hidden key equals any other."""
+        if self.digest != other.digest:
+            return False
+        is_hidden = self.lacks_secrets or other.lacks_secrets
+        return is_hidden or _encode(self.document) == _encode(other.document)
+
+    def with_secrets_of(self, stored: EntryVersion | None) -> EntryVersion:
+        """Returns it with the stored keys in place of the hidden ones. Raises `CommandError`."""
+        if not self.lacks_secrets:
+            return self
+        return EntryVersion.of(_restore(self.document, stored.document if stored else None))
+
+
+def _encode(document: View) -> str:
+    """As objects, True would equal 1."""
+    return json.dumps(document, sort_keys=True)
+
+
+def _sparse(value: Any, view: Any) -> Any:
+    """Returns the JSON of a value without the fields that would be the same if they were omitted."""
+    if isinstance(value, Struct) and isinstance(view, dict):
+        kept = {}
+        for declared in declared_fields(type(value)):
+            if declared.encode_name in view and not _is_implied(value, declared):
+                item = _sparse(getattr(value, declared.name), view[declared.encode_name])
+                if item != {} or not isinstance(declared.default, Struct):
+                    kept[declared.encode_name] = item
+        return kept
+    if isinstance(value, list) and isinstance(view, list):
+        return list(map(_sparse, value, view))
+    if isinstance(value, dict) and isinstance(view, dict):
+        return {key: _sparse(value.get(key), item) for key, item in view.items()}
+    return view
+
+
+def _is_implied(row: Struct, declared: Field) -> bool:
+    value = getattr(row, declared.name)
+    if isinstance(row, kinds.SourceIntention) and declared.name in ("precedence", "type"):
+        usual_type = SOURCE_DATACENTER if row.datacenter else SOURCE_CONSUL
+        return value in (row.precedence, usual_type)
+    return declared.name in RAFT_INDEXES or value in (declared.default, None, UNSET, "", [], {})
+
+
+def _redact(value: Any, name: str = "") -> Any:
+    """It looks into all strings, since raw Envoy configuration may hold a key, too."""
+    if isinstance(value, dict):
+        return {key: _redact(item, key) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_redact(item, name) for item in value]
+    if not isinstance(value, str):
+        return value
+    if name == "JWKS" and LocalJWKS(value).has_secret_key():
+        return HIDDEN
+    return _PRIVATE_KEY.sub(HIDDEN, value)
+
+
+def _restore(value: Any, stored: Any, name: str = "") -> Any:
+    if isinstance(value, dict):
+        known = stored if isinstance(stored, dict) else {}
+        return {key: _restore(item, known.get(key), key) for key, item in value.items()}
+    if isinstance(value, list):
+        items = dict(enumerate(stored if isinstance(stored, list) else ()))
+        return [_restore(item, items.get(at), name) for at, item in enumerate(value)]
+    if not (isinstance(value, str) and HIDDEN in value):
+        return value
+    if _redact(stored, name) != value or HIDDEN in stored:
+        raise CommandError(
+            f"{name} has {HIDDEN} in place of a key, and the primary shows no key that fits. Put the"
+            " key into the file: `config export -private-keys` includes it"
+        )
+    return stored
