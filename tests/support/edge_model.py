@@ -58,8 +58,8 @@ def _match_score(match: Json) -> tuple[int, ...]:
         len(value) if kind == "regex" else 0,
         len(_segments(value)) if kind == "prefix" else 0,
         bool(match.get("Method")),
-        len(match.get("Headers", ())),
-        len(match.get("Query", ())),
+        len(match.get("Headers") or ()),
+        len(match.get("Query") or ()),
     )
 
 
@@ -78,9 +78,9 @@ def _matches(match: Json, request: ModelRequest) -> bool:
         and (match.get("Method") or request.method) == request.method
         and all(
             _holds(each, request.headers.get(each["Name"].lower()))
-            for each in match.get("Headers", ())
+            for each in match.get("Headers") or ()
         )
-        and all(_holds(each, request.query.get(each["Name"])) for each in match.get("Query", ()))
+        and all(_holds(each, request.query.get(each["Name"])) for each in match.get("Query") or ())
     )
 
 

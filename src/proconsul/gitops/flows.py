@@ -219,29 +219,34 @@ class CallFlow:
         self._outcomes: dict[frozenset[EntryKey], _Outcome] = {}
         self._verdicts: dict[tuple[object, ...], str | None] = {}
 
-    def leak(self, done: Set[EntryKey]) -> str | None:
-        """Describes calls that pass after the changes `done`, but neither before nor after all changes."""
+    def leak(self, done: Set[EntryKey], last: EntryKey) -> str | None:
+        """Describes calls that the `last` of the changes `done` lets pass, and that are denied in the end.
+
+        That is stricter than a comparison with the old state, so that the rest of a plan is a plan, too.
+        """
+        own = self.changed.intersection(done)
         try:
-            return self._find(done, _leaked)
+            return self._find(_leaked, own - {last}, own)
         except TooManyCallsError:
             return "that are too varied to compare"
 
     def outage(self, done: Set[EntryKey]) -> str | None:
         """Describes calls that fail after the changes `done`, but neither before nor after all changes."""
         try:
-            return self._find(done, _lost)
+            return self._find(_lost, frozenset(), self.changed.intersection(done))
         except TooManyCallsError:
             return None
 
-    def _find(self, done: Set[EntryKey], compare: Callable[..., Set[str]]) -> str | None:
-        own = self.changed.intersection(done)
-        if own in (frozenset(), self.changed):
+    def _find(
+        self, compare: Callable[..., Set[str]], before: frozenset[EntryKey], now: frozenset[EntryKey]
+    ) -> str | None:
+        if now in (before, self.changed):
             return None
-        if (own, compare) not in self._verdicts:
-            states = [self._outcome(each) for each in (own, frozenset(), self.changed)]
-            found = find_call(lambda call: min(compare(call, *states), default=None))
-            self._verdicts[own, compare] = found
-        return self._verdicts[own, compare]
+        query = (compare, before, now)
+        if query not in self._verdicts:
+            states = [self._outcome(each) for each in (now, before, self.changed)]
+            self._verdicts[query] = find_call(lambda call: min(compare(call, *states), default=None))
+        return self._verdicts[query]
 
     def _outcome(self, done: frozenset[EntryKey]) -> _Outcome:
         if done not in self._outcomes:

@@ -17,10 +17,12 @@ from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
 from proconsul.domain.mesh.edge.binding import gateways_of
 from proconsul.domain.mesh.edge.paths import normalize_path
 from proconsul.gitops.flows import CallFlow, MeshTransition
-from proconsul.gitops.validation import TrialState
+from proconsul.gitops.validation import Misfit, TrialState
 from proconsul.mesh.config_entries.transition import EntryKey
 
-DEAD_ENDS_MAX = 2000
+DEAD_ENDS_MAX = 300
+"""The search gives up after this many, since their number can grow exponentially."""
+_DEAD_ENDS_FOR_OUTAGES_MAX = 8
 
 
 class NoSafeOrderError(Exception):
@@ -133,7 +135,8 @@ class _Search:
         self.outages.update(row.outage for row in obstacles.values() if row.outage)
         if len(obstacles) == len(here.obstacles):
             self.reasons = {key: row.reason for key, row in obstacles.items()}
-        while self.done and len(self._dead_ends) < DEAD_ENDS_MAX:
+        limit = _DEAD_ENDS_FOR_OUTAGES_MAX if self.outages else DEAD_ENDS_MAX
+        while self.done and len(self._dead_ends) < limit:
             path.pop()
             key, _ = self.done.popitem()
             self._state.place(key, self._transition.old.get(key))
@@ -149,18 +152,32 @@ class _Search:
             if key in made and involved & after == made:
                 return _Obstacle("", involved)
         if misfit := self._state.misfit(key, transition.new.get(key)):
-            keys = frozenset(transition.changed) if misfit.keys is None else misfit.keys
-            return _Obstacle(f"would be refused: {misfit.reason}", keys)
+            return _Obstacle(f"would be refused: {misfit.reason}", self._causes(key, misfit))
         for rival in self._older_rivals(key):
             reason = f"would outrank the http-route {rival[1]}, which has an equal match"
             return _Obstacle(reason, frozenset({rival}))
         for flow in self._flows[key]:
-            if calls := flow.leak(after):
+            if calls := flow.leak(after, key):
                 return _Obstacle(f"would allow calls {calls}", flow.changed)
         for flow in self._flows[key]:
             if flow not in self._interruptible and (calls := flow.outage(after)):
                 return _Obstacle(f"would interrupt calls {calls}", flow.changed, flow)
         return None
+
+    def _causes(self, key: EntryKey, misfit: Misfit) -> frozenset[EntryKey]:
+        """If a check has scanned the entries, this tries which changes make a difference to it."""
+        if not misfit.has_scanned:
+            return misfit.keys
+        both = self._transition
+        causes = set()
+        for other in both.changed - {key}:
+            now, otherwise = (both.new, both.old) if other in self.done else (both.old, both.new)
+            self._state.place(other, otherwise.get(other))
+            found = self._state.misfit(key, both.new.get(key))
+            self._state.place(other, now.get(other))
+            if found is None or found.reason != misfit.reason:
+                causes.add(other)
+        return frozenset(causes or both.changed)
 
     def _older_rivals(self, key: EntryKey) -> Iterator[EntryKey]:
         """Of routes with equal matches, the oldest wins. New ones get their ages in the order of names."""

@@ -19,6 +19,7 @@ from proconsul.gitops.changes import PlannedChange, Versions
 from proconsul.gitops.documents import HIDDEN, EntryVersion
 from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.defaults import ANONYMOUS_SECRET
 
 _ANY_NAME = "any_other"
 _NO_INDEX = (1 << 63) - 1
@@ -49,7 +50,7 @@ class PrimaryEntries:
     def _list(self, kind: str) -> list[View]:
         try:
             response = self._client.send(calls.config.list(kind, consistent=True))
-            if not self._client.settings.token:
+            if self._client.settings.token in (None, "", ANONYMOUS_SECRET):
                 self._client.config.get(
                     kind, _ANY_NAME
                 )  # Servers tell no anonymous caller of gaps.

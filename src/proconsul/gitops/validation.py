@@ -34,8 +34,10 @@ class Misfit(NamedTuple):
     """Why servers would refuse a write."""
 
     reason: str
-    keys: frozenset[EntryKey] | None
-    """The refusal stands while these entries stay as they are. None means all."""
+    keys: frozenset[EntryKey]
+    """The entries that the check has looked up."""
+    has_scanned: bool
+    """True if it has also gone through all entries."""
 
 
 class _WatchedEntries(dict[EntryKey, kinds.ConfigEntry]):
@@ -92,9 +94,7 @@ class TrialState:
             try:
                 check()
             except ProconsulError as error:
-                return Misfit(
-                    str(error), None if entries.is_scanned else frozenset(entries.keys_read)
-                )
+                return Misfit(str(error), frozenset(entries.keys_read), entries.is_scanned)
         return None
 
     def _checks(

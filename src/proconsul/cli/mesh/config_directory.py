@@ -175,7 +175,7 @@ def _plan(
 
     plan = make_plan(directory, stored, changes, primary.default_policies())
     for calls in plan.order.outages:
-        err(f"Warning: Some calls {calls} may fail between two writes. No safe order avoids that")
+        err(f"Warning: Some calls {calls} will fail between two of the writes")
     return plan
 
 

@@ -1,0 +1,172 @@
+"""Random states are applied over each other, and the command is interrupted after its writes (ADR 85).
+
+`STATES=n` runs n further histories. An independent model decides which calls each state allows.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections import Counter
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from proconsul.domain.mesh.config_entries import kinds
+from tests.support.certs import TestAuthority
+from tests.support.edge_entries import Json, inline_certificate
+from tests.support.gitops.desk import Desk, PrimaryInMemory, State, lose_response
+from tests.support.gitops.oracle import Calls, allowed_calls, leaks
+from tests.support.gitops.states import EntryGenerator
+
+ROUNDS = 6
+QUICK = 2
+SLOW = 24
+SEARCHED_CHANGES_MAX = 5
+FURTHER = int(os.environ.get("STATES", "0"))
+_Write = tuple[tuple[str, str], Json | None]
+
+
+@pytest.fixture(scope="module")
+def pairs(tmp_path_factory: pytest.TempPathFactory) -> list[Json]:
+    authority = TestAuthority(tmp_path_factory.mktemp("ca"))
+    entries = (inline_certificate("site", authority.issue(name, ["a.test"])) for name in "ab")
+    return [{key: entry[key] for key in ("Certificate", "PrivateKey")} for entry in entries]
+
+
+def contents(value: Any) -> Any:
+    """Leaves out what servers and `apply` add. Null equals an empty list."""
+    if isinstance(value, dict):
+        added = ("CreateIndex", "ModifyIndex", "Meta")
+        return {key: contents(item) for key, item in value.items() if key not in added}
+    return (list(map(contents, value)) or None) if isinstance(value, list) else value
+
+
+async def perform(server: PrimaryInMemory, key: tuple[str, str], entry: Json | None) -> bool:
+    return await (server.write(entry) if entry else server.delete(*key))
+
+
+class History:
+    """An author writes entries one by one to a server of their own. The desk applies the results."""
+
+    def __init__(self, seed: int, desk: Desk, pairs: list[Json]) -> None:
+        self.random = Random(seed)
+        self.policy = ("allow", "deny")[seed % 2]
+        self.generator = EntryGenerator(self.random, pairs)
+        self.desk = desk
+        desk.primary = PrimaryInMemory(self.policy)
+        self.files: State = {}
+        self.log: list[_Write] = []
+        """Writes that lead to the primary's present state."""
+        self.outcomes: Counter[str] = Counter()
+
+    def allowed(self, state: State) -> Calls:
+        return allowed_calls(state, default_allows=self.policy == "allow")
+
+    async def replayed(self, log: list[_Write]) -> PrimaryInMemory:
+        server = PrimaryInMemory(self.policy)
+        for write in log:
+            assert await perform(server, *write)
+        return server
+
+    async def invent(self) -> tuple[list[_Write], State, State]:
+        """Returns the writes, the files and the stored form of a similar or an unrelated state."""
+        is_similar = self.log and self.random.random() < 0.7
+        log = list(self.log) if is_similar else []
+        files = dict(self.files) if is_similar else {}
+        author = await self.replayed(log)
+        for _ in range(self.random.randint(3, 12) if is_similar else 40):
+            entry = self.generator.entry()
+            key = entry["Kind"], entry.get("Name", "mesh")
+            write = key, None if key in files and self.random.random() < 0.3 else entry
+            if await perform(author, *write):
+                log.append(write)
+                files = {other: files[other] for other in files if other != key}
+                files |= {key: entry} if write[1] else {}
+        return log, files, author.state()
+
+    async def play_round(self) -> None:
+        desk = self.desk
+        log, files, goal = await self.invent()
+        desk.hold(files.values())
+        states = [desk.primary.state()]
+        is_interrupted = self.random.random() < 0.6
+
+        def after_write() -> None:
+            states.append(desk.primary.state())
+            if is_interrupted:
+                lose_response()
+
+        desk.primary.after_write = after_write
+        while not (result := await desk.run("apply -prune -yes", None)):
+            if "connection reset" not in result.output:
+                assert states == [desk.primary.state()], result.output
+                await self.check_refusal(result.output, files, goal)
+                return
+            assert len(states) <= len(states[0] | goal) + 1
+        assert contents(states[-1]) == contents(goal)
+        ends = self.allowed(states[0]), self.allowed(states[-1])
+        for state in states[1:-1]:
+            assert not leaks(self.allowed(state), *ends)
+        self.outcomes.update(applied=1, writes=len(states) - 1)
+        self.log = log
+        self.files = files
+        await self.check_export()
+
+    async def check_refusal(self, output: str, files: State, goal: State) -> None:
+        if "would be invalid" in output:  # Servers accept some writes that break other entries.
+            self.outcomes["invalid"] += 1
+            return
+        assert "no order of these changes is safe:\n  To " in output
+        self.outcomes["refused"] += 1
+        old = self.desk.primary.state()
+        pending = {key for key in old | goal if contents(old.get(key)) != contents(goal.get(key))}
+        if len(pending) <= SEARCHED_CHANGES_MAX:
+            ends = self.allowed(old), self.allowed(goal)
+            has_order = await self.has_order(self.log, pending, files, ends)
+            self.outcomes["needlessly refused" if has_order else "rightly refused"] += 1
+
+    async def has_order(
+        self, log: list[_Write], pending: set[tuple[str, str]], files: State, ends: tuple[Calls, Calls]
+    ) -> bool:
+        """Tries all orders on real servers."""
+        for key in sorted(pending):
+            server = await self.replayed(log)
+            write = key, files.get(key)
+            is_safe = await perform(server, *write) and not leaks(self.allowed(server.state()), *ends)
+            if is_safe and await self.has_order([*log, write], pending - {key}, files, ends):
+                return True
+        return not pending
+
+    async def check_export(self) -> None:
+        desk = self.desk
+        index = desk.primary.context.index
+        await desk.run("diff -prune")
+        shutil.rmtree(desk.root)
+        await desk.run("export")
+        assert not any("PRIVATE KEY" in path.read_text() for path in desk.root.glob("*/*"))
+        assert (await desk.run("apply -prune")).output == "==> Nothing to change\n"
+        assert desk.primary.context.index == index
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *range(QUICK),
+        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK, SLOW + FURTHER)),
+    ],
+)
+async def test_no_state_on_the_way_allows_a_call_that_both_ends_deny(
+    seed: int, pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    history = History(seed, Desk(tmp_path, monkeypatch), pairs)
+    for _ in range(ROUNDS):
+        await history.play_round()
+    print(dict(history.outcomes))
+    assert history.outcomes["applied"]
+
+
+def test_the_generator_has_every_kind_that_users_write() -> None:
+    assert set(EntryGenerator(Random(0), []).makers) == {*kinds.ENTRY_TYPES} - {"bound-api-gateway"}
