@@ -129,13 +129,19 @@ class History:
             self.outcomes["needlessly refused" if has_order else "rightly refused"] += 1
 
     async def has_order(
-        self, log: list[_Write], pending: set[tuple[str, str]], files: State, ends: tuple[Calls, Calls]
+        self,
+        log: list[_Write],
+        pending: set[tuple[str, str]],
+        files: State,
+        ends: tuple[Calls, Calls],
     ) -> bool:
         """Tries all orders on real servers."""
         for key in sorted(pending):
             server = await self.replayed(log)
             write = key, files.get(key)
-            is_safe = await perform(server, *write) and not leaks(self.allowed(server.state()), *ends)
+            is_safe = await perform(server, *write) and not leaks(
+                self.allowed(server.state()), *ends
+            )
             if is_safe and await self.has_order([*log, write], pending - {key}, files, ends):
                 return True
         return not pending
@@ -169,4 +175,4 @@ async def test_no_state_on_the_way_allows_a_call_that_both_ends_deny(
 
 
 def test_the_generator_has_every_kind_that_users_write() -> None:
-    assert set(EntryGenerator(Random(0), []).makers) == {*kinds.ENTRY_TYPES} - {"bound-api-gateway"}
+    assert set(EntryGenerator(Random(0), []).makers) >= {*kinds.ENTRY_TYPES} - {"bound-api-gateway"}

@@ -238,14 +238,19 @@ class CallFlow:
             return None
 
     def _find(
-        self, compare: Callable[..., Set[str]], before: frozenset[EntryKey], now: frozenset[EntryKey]
+        self,
+        compare: Callable[..., Set[str]],
+        before: frozenset[EntryKey],
+        now: frozenset[EntryKey],
     ) -> str | None:
         if now in (before, self.changed):
             return None
         query = (compare, before, now)
         if query not in self._verdicts:
             states = [self._outcome(each) for each in (now, before, self.changed)]
-            self._verdicts[query] = find_call(lambda call: min(compare(call, *states), default=None))
+            self._verdicts[query] = find_call(
+                lambda call: min(compare(call, *states), default=None)
+            )
         return self._verdicts[query]
 
     def _outcome(self, done: frozenset[EntryKey]) -> _Outcome:

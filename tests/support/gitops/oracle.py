@@ -103,7 +103,9 @@ class _Mesh:
         return self._signed(required["Providers"][0]["Name"]) if required else ALL
 
     def _deciding(self, service: str, place: str, caller: str) -> tuple[Json, Json] | None:
-        scopes = {"dc1": [""], "dc2": ["dc2", ""], "shop": ["@branches", ""], "acme": ["acme"]}[place]
+        scopes = {"dc1": [""], "dc2": ["dc2", ""], "shop": ["@branches", ""], "acme": ["acme"]}[
+            place
+        ]
         for entry in (self._get("service-intentions", name) for name in (service, "*")):
             sources = {
                 (row.get("Peer") or row.get("Datacenter") or "", row["Name"]): row
@@ -129,20 +131,28 @@ class _Mesh:
         for rule in source.get("Permissions", ()):
             matched = undecided & _matching(rule["HTTP"], path)
             undecided &= ~matched
-            allowed |= matched & self._with_token(rule.get("JWT")) if rule["Action"] == "allow" else 0
+            allowed |= (
+                matched & self._with_token(rule.get("JWT")) if rule["Action"] == "allow" else 0
+            )
         allowed |= undecided if action or default else 0
         return allowed & self._with_token(entry.get("JWT"))
 
     def _admits(self, service: str, place: str, caller: str, path: str) -> dict[str, int]:
         """Returns the requests that arrive, by the proxy that passes them on."""
         passed = guarded = self._passing(service, place, caller, path)
-        for row in (row for layer in self._layers(service) for row in layer.get("EnvoyExtensions") or ()):
+        for row in (
+            row for layer in self._layers(service) for row in layer.get("EnvoyExtensions") or ()
+        ):
             guarded &= AUTHORIZED[row["Arguments"]["Config"]["GrpcService"]["Target"]["URI"][-1]]
-        linked = {row["Name"] for row in self._get("terminating-gateway", "out").get("Services", ())}
+        linked = {
+            row["Name"] for row in self._get("terminating-gateway", "out").get("Services", ())
+        }
         return {"sidecar": guarded, "terminating": passed if linked & {service, "*"} else 0}
 
     def direct(self) -> Iterator[tuple[Any, ...]]:
-        exported = {row["Name"] for row in self._get("exported-services", "default").get("Services", ())}
+        exported = {
+            row["Name"] for row in self._get("exported-services", "default").get("Services", ())
+        }
         for service in DESTINATIONS:
             layers = self._layers(service)
             if next(filter(None, (row.get("MutualTLSMode") for row in layers)), "") == "permissive":
@@ -154,11 +164,15 @@ class _Mesh:
                 yield from (((*call, proxy), bits) for proxy, bits in self._admits(*call).items())
 
     def _split(self, service: str) -> list[str]:
-        return [row["Service"] for row in self._get("service-splitter", service).get("Splits", ())] or [service]
+        return [
+            row["Service"] for row in self._get("service-splitter", service).get("Splits", ())
+        ] or [service]
 
     def _resolved(self, service: str) -> list[str]:
         for _ in SERVICES:
-            service = self._get("service-resolver", service).get("Redirect", {}).get("Service", service)
+            service = (
+                self._get("service-resolver", service).get("Redirect", {}).get("Service", service)
+            )
         failover = self._get("service-resolver", service).get("Failover", {}).get("*")
         if failover is None:
             return [service]
@@ -196,7 +210,9 @@ class _Mesh:
             for host, path in product(("a.test", "b.test", "other"), PATHS):
                 head = ("edge", row["Port"], has_tls, host, path)
                 visit = edge_model.ModelRequest(host, "GET", path, {}, {})
-                yield from (((*head, *rest), bits) for *rest, bits in self._visits(row, routes, visit))
+                yield from (
+                    ((*head, *rest), bits) for *rest, bits in self._visits(row, routes, visit)
+                )
 
     def _visits(
         self, listener: Json, routes: list[Json], visit: edge_model.ModelRequest
@@ -226,7 +242,8 @@ class _Mesh:
             service["Name"]
             for listener in self._get("api-gateway", "edge")["Listeners"]
             for route in routes
-            if listener["Protocol"] == "http" and route["Parents"][0]["SectionName"] in ("", listener["Name"])
+            if listener["Protocol"] == "http"
+            and route["Parents"][0]["SectionName"] in ("", listener["Name"])
             for rule in route["Rules"]
             for service in rule["Services"]
             if _required(listener, rule) not in (None, required) and service["Name"] != backend

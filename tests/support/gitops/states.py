@@ -59,6 +59,7 @@ class EntryGenerator:
             "file-system-certificate": (1, self._files),
             "acme-certificate": (1, self._order),
             "gateway-policy": (1, self._gateway_policy),
+            "shared-keys": (2, self._shared_keys),
             "route-policy": (1, lambda: {"Name": "r1", "RateLimit": {"Requests": 5}}),
         }
 
@@ -104,7 +105,9 @@ class EntryGenerator:
         exposed = {"Path": self._pick(PATHS), "ListenerPort": 2, "LocalPathPort": 1}
         return (
             self._maybe({"MutualTLSMode": self._pick(("permissive", "strict"))})
-            | self._maybe({"EnvoyExtensions": [authorizer(self._pick(("127.0.0.1:1", "127.0.0.1:2")))]}, 0.15)
+            | self._maybe(
+                {"EnvoyExtensions": [authorizer(self._pick(("127.0.0.1:1", "127.0.0.1:2")))]}, 0.15
+            )
             | self._maybe({"Expose": {"Paths": [exposed]}}, 0.1)
         )
 
@@ -131,7 +134,9 @@ class EntryGenerator:
     def _http_route(self) -> Json:
         rules = [
             {
-                "Matches": [{"Path": {"Match": self._pick(("prefix", "prefix", "exact")), "Value": path}}],
+                "Matches": [
+                    {"Path": {"Match": self._pick(("prefix", "prefix", "exact")), "Value": path}}
+                ],
                 "Services": [{"Name": self._pick(SERVICES)}],
                 "Filters": self._jwt() | self._maybe({"URLRewrite": {"Path": "/a"}}, 0.1),
             }
@@ -175,3 +180,7 @@ class EntryGenerator:
 
     def _gateway_policy(self) -> Json:
         return {"Name": self._pick(("edge", "ingress")), "IdleTimeout": self._pick(("5s", "1m"))}
+
+    def _shared_keys(self) -> Json:
+        prefix = self._pick(("a/", "a/b/", "c/"))
+        return {"Name": self._pick(("first", "second")), "Prefix": prefix, "AllBranches": True}

@@ -68,7 +68,9 @@ async def test_safety_wins_over_working_calls_with_a_warning(desk: Desk) -> None
     assert order[1:] == ["Change the service-intentions db", "Create the service-intentions *"]
 
 
-async def test_without_a_safe_order_nothing_is_written_and_the_entries_are_named(desk: Desk) -> None:
+async def test_without_a_safe_order_nothing_is_written_and_the_entries_are_named(
+    desk: Desk,
+) -> None:
     await desk.order(intentions("*", a="allow"), intentions("db", a="deny"))
     desk.hold([intentions("*", b="allow"), intentions("db", b="deny"), protocol("web")])
     output = await desk.refused("apply")
@@ -94,9 +96,15 @@ async def test_a_write_that_would_block_a_later_one_is_postponed(desk: Desk) -> 
     assert order.index("Create the service-defaults web") < order.index("Change the mesh mesh")
 
 
-async def test_a_new_key_gets_no_access_that_ends_and_an_old_key_none_that_begins(desk: Desk) -> None:
+async def test_a_new_key_gets_no_access_that_ends_and_an_old_key_none_that_begins(
+    desk: Desk,
+) -> None:
     def state(caller: str, *keys: str) -> list[Json]:
-        return [protocol("web"), provider(*keys), intentions("web", **{caller: "allow"}) | needs_jwt()]
+        return [
+            protocol("web"),
+            provider(*keys),
+            intentions("web", **{caller: "allow"}) | needs_jwt(),
+        ]
 
     await desk.order(*state("a", "one"))
     assert (await desk.order(*state("b", "one", "two")))[0] == "Change the service-intentions web"
@@ -123,9 +131,16 @@ async def test_a_service_is_never_public_while_its_route_and_its_intention_swap(
     ("way_in", "source"),
     [
         (entry("terminating-gateway", "out", Services=[{"Name": "db"}]), {}),
-        (entry("ingress-gateway", "app", Listeners=[{"Port": 1, "Services": [{"Name": "db"}]}]), {}),
         (
-            entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "p"}]}]),
+            entry("ingress-gateway", "app", Listeners=[{"Port": 1, "Services": [{"Name": "db"}]}]),
+            {},
+        ),
+        (
+            entry(
+                "exported-services",
+                "default",
+                Services=[{"Name": "db", "Consumers": [{"Peer": "p"}]}],
+            ),
             {"Peer": "p"},
         ),
     ],

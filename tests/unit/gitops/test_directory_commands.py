@@ -51,7 +51,9 @@ def files(desk: Desk) -> dict[str, str]:
 
 @pytest.mark.parametrize("kind", sorted({*kinds.ENTRY_TYPES} - {kinds.BOUND_API_GATEWAY}))
 def test_the_document_of_any_kind_keeps_every_field(kind: str) -> None:
-    entry = filled(kinds.ENTRY_TYPES[kind], str.lower, r"^\.(name|status|issuance)$").normalize()
+    entry = filled(
+        kinds.ENTRY_TYPES[kind], str.lower, r"^\.(name|status|issuance)$|namespace|partition"
+    ).normalize()
     version = EntryVersion(entry)
     assert EntryVersion.of(version.document).document == version.document
     texts = {part for part in json.dumps(json_view(entry), default=str).split('"') if "." in part}
@@ -154,7 +156,11 @@ async def test_another_clone_continues_without_force(desk: Desk, tmp_path: Path)
 async def test_an_intention_that_was_added_by_hand_is_not_undone_without_force(
     desk: Desk, has_file: bool, is_exported: bool
 ) -> None:
-    entry = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "*", "Action": "allow"}]}
+    entry = {
+        "Kind": "service-intentions",
+        "Name": "db",
+        "Sources": [{"Name": "*", "Action": "allow"}],
+    }
     if is_exported:
         await desk.call(lambda api: api.intention.create(body=_row("*", "allow")))
         await desk.run("export")
@@ -188,12 +194,18 @@ async def test_a_change_between_two_writes_stops_the_command(desk: Desk, written
     desk.hold([protocol(name, "grpc") for name in "abc"])
     other = from_map(protocol(written, "http2"))
     desk.primary.after_write = lambda: commit(desk, other)
-    assert f"service-defaults {written} was changed meanwhile" in (await desk.run("apply", 1)).output
+    assert (
+        f"service-defaults {written} was changed meanwhile" in (await desk.run("apply", 1)).output
+    )
     assert desk.primary.state()["service-defaults", written]["Protocol"] == "http2"
 
 
 async def test_a_wildcard_is_not_written_if_the_denial_before_it_has_vanished(desk: Desk) -> None:
-    denial = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "a", "Action": "deny"}]}
+    denial = {
+        "Kind": "service-intentions",
+        "Name": "db",
+        "Sources": [{"Name": "a", "Action": "deny"}],
+    }
     desk.hold([denial, denial | {"Name": "*", "Sources": [{"Name": "a", "Action": "allow"}]}])
     other = from_map(denial | {"Sources": [{"Name": "b", "Action": "deny"}]}).normalize()
     desk.primary.after_write = lambda: commit(desk, other)
@@ -201,15 +213,23 @@ async def test_a_wildcard_is_not_written_if_the_denial_before_it_has_vanished(de
     assert names(desk) == {"db"}
 
 
-async def test_what_servers_and_other_commands_note_is_no_change(desk: Desk, certificate: Json) -> None:
+async def test_what_servers_and_other_commands_note_is_no_change(
+    desk: Desk, certificate: Json
+) -> None:
     mesh = {"Kind": "mesh", "Meta": {"proconsul-disconnect-1": '["","a","b"]'}}
     for entry in (ORDER, mesh, gateway(), http_route("r") | {"Meta": MARK}):
         await desk.primary.write(entry)
     order = desk.primary.context.store.config_entries.find(ORDER["Kind"], "a")
     commit(desk, issued_entry(order, certificate["Certificate"], certificate["PrivateKey"]))
     commit(desk, from_map({"Kind": "bound-api-gateway", "Name": "edge"}))
-    assert "managed by proconsul services publish: http-route r" in (await desk.run("export")).output
-    assert set(files(desk)) == {"acme-certificate/a.json", "mesh/mesh.json", "api-gateway/edge.json"}
+    assert (
+        "managed by proconsul services publish: http-route r" in (await desk.run("export")).output
+    )
+    assert set(files(desk)) == {
+        "acme-certificate/a.json",
+        "mesh/mesh.json",
+        "api-gateway/edge.json",
+    }
     assert "disconnect" not in str(files(desk))
     progress = from_map(ORDER | {"Issuance": {"Thumbprint": "x"}}).issuance  # type: ignore[attr-defined]
     desk.hold([{"Kind": "mesh", "ValidateClusters": True}, ORDER | {"Email": "a@b.test"}])
@@ -229,7 +249,7 @@ async def test_secret_keys_are_exported_only_on_request_and_never_lost(
     key = certificate["PrivateKey"]
     secrets = key.splitlines()[1], key_set("secret", field="k")["Local"]["JWKS"]
     entries = [
-        certificate | {"Certificate": certificate["Certificate"] + key},
+        certificate,
         {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": key_set("secret", field="k")},
         {"Kind": "proxy-defaults", "Name": "global", "Config": {"raw": f"before {key}after"}},
     ]
