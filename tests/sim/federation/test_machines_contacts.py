@@ -51,7 +51,7 @@ def test_the_last_contact_follows_a_failure_a_return_and_an_outage(federation: F
     federation.sleep(60)
     contact = contacts(client)["c2"]
     assert 0 < (datetime.fromisoformat(contact["LastSeen"]) - failed_at).total_seconds() < 30
-    assert f"{failing.address} {VERSION} unreachable since" in " ".join(
+    assert f"{failing.address} {VERSION} - unreachable since" in " ".join(
         client.run("machines list").split()
     )
 

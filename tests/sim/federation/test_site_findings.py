@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from typing import Any
@@ -190,6 +191,17 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
         s1.restart()
     cause = "site-unreported unknown" if fault == "is too old" else "site-silent critical"
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
+
+
+@pytest.mark.slow
+@starts_from(client_in_secondary)
+def test_a_hanging_inspection_does_not_leave_the_last_report_in_force(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    shows(s1)
+    monkeypatch.setattr("proconsul.diagnostics.sites.own_site.disk_of", lambda _: asyncio.Future())
+    shows(s1, "dc1 not-checked unknown", "dc2 not-checked unknown", timeout_s=45)
 
 
 @pytest.mark.slow

@@ -93,19 +93,27 @@ class OwnSite:
 
     async def _current(self, request: SiteReportRequest) -> SiteReport:
         context = self._context
-        findings: tuple[FindingRow, ...] = ()
-        if not request.only_services:
-            machines = self._parts.network.gossip.lan.member_count()
-            interval_s = max(INSPECTION_S, machines / MACHINES_PER_S_MAX)
-            is_same = request.min_query_index and self._inspected == self._parts.routes.leader()
-            self._health.fresh_s = interval_s if is_same else 0.0
-            findings = await self._health
+        findings = () if request.only_services else await self._findings(request)
         report = replace(
             await self._services,
             findings=findings,
             default_allow=context.config.acl.allows_by_default,
         )
         return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
+
+    async def _findings(self, request: SiteReportRequest) -> tuple[FindingRow, ...]:
+        """An inspection that hangs, as on a dead disk, must not leave the last report in force."""
+        machines = self._parts.network.gossip.lan.member_count()
+        interval_s = max(INSPECTION_S, machines / MACHINES_PER_S_MAX)
+        is_same = request.min_query_index and self._inspected == self._parts.routes.leader()
+        self._health.fresh_s = interval_s if is_same else 0.0
+        try:
+            async with asyncio.timeout(SERVER_S + 1):
+                return await self._health
+        except (ProconsulError, TimeoutError) as error:
+            reason = f"the inspection of its servers has failed: {str(error) or 'timeout'}"
+            finding = health.UNCHECKED.found(reason, datacenter=self._context.datacenter)
+            return (FindingRow.of(finding),)
 
     async def _summarise(self) -> SiteReport:
         """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""

@@ -134,8 +134,11 @@ class SiteWatch:
                 return NoReport()
             if parts.routes.runs_consul(name):  # It would log an error for each call.
                 return NoReport(is_too_old=True)
+            was_branch = parts.context.membership.roles.is_branch(name)
             async with asyncio.timeout(timeout_s):
-                return await self._call(name, request, self._clock() + timeout_s)
+                result = await self._call(name, request, self._clock() + timeout_s)
+            if parts.context.membership.roles.is_branch(name) != was_branch:
+                return NoReport("it was confined during the call, whose response is unchecked")
         except UnknownMethodError:
             return NoReport(is_too_old=True)
         except (DomainError, RemoteError) as error:
@@ -146,6 +149,7 @@ class SiteWatch:
                 if name == parts.context.datacenter
                 else NoReport()
             )
+        return result
 
     async def _call(
         self, name: str, request: SiteReportRequest, deadline: float

@@ -45,7 +45,8 @@ def _contact(member: Member | None, gone_s: int, restart: str) -> m.MachineConta
     if member is None:
         return m.MachineContact(m.NOT_SEEN)
     version = member.tags.get("proconsul") or f"Consul {version_in(member.tags)}"
-    reports = Capability.SITE_FINDINGS in Capability.from_tag(member.tags.get(TAG, ""))
+    announced = Capability.from_tag(member.tags.get(TAG, "")) or Capability.NONE
+    reports = Capability.SITE_FINDINGS in announced
     reasons = tuple(reason for reason in m.RESTART_REASONS if reason in restart.split(","))
     return m.MachineContact(
         status=_STATUSES.get(member.status, m.LEFT),

@@ -162,8 +162,10 @@ class _AgentObserver:
         client = self._machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
         return to_report(client.federation.servers(), Overview)
 
-    def sites(self, links: ObservedLinks | Unobserved) -> FindingsReport:
+    def sites(self, links: ObservedLinks | Unobserved) -> FindingsReport | None:
         """The primary's servers report on all sites, and others on their own."""
+        if self._machine.config.acl.enabled and not self._machine.token(AgentTokenKind.REPLICATION):
+            return None  # A primary that was configured by hand needs no such token.
         site = None if _is_primary(links) else self._machine.config.datacenter
         response = findings_reader(self._machine).federation.findings(site=site, services=True)
         return to_report(response, FindingsReport)
