@@ -248,6 +248,7 @@ def test_every_command_type_that_consul_knows_has_a_sample() -> None:
     assert COMMAND_TYPES.keys() - {sample.command for sample in CURRENT_SAMPLES} == {
         MessageType.RECORD,  # never proposed beside Consul
         MessageType.SERVICE_INTENTIONS,
+        MessageType.KEY_COPY,
     }
 
 

@@ -16,6 +16,7 @@ from proconsul.federation.primary.promotion.conflicts import saved
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.config import ServerConfig
+from proconsul.server.subsystem import replicators_of
 from proconsul.settings.acl import AclSettings, AclTokens
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
@@ -124,7 +125,7 @@ class Federation:
             elif self.services(name) != self.services(primary):
                 found.append((name, "other entries"))
             if name != primary:
-                loops = (loop for part in server.subsystems for loop in part.replicators.values())
+                loops = replicators_of(server.subsystems).values()
                 found += [
                     (name, loop.status.problem.reason) for loop in loops if loop.status.problem
                 ]

@@ -29,6 +29,7 @@ from proconsul.federation.primary.promotion.handover import catch_up
 from proconsul.federation.primary.promotion.plan import Planner
 from proconsul.federation.primary.relays import relays
 from proconsul.federation.primary.removal.endpoints import removal
+from proconsul.federation.shared_keys.endpoints import shared_keys
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
@@ -161,6 +162,7 @@ def _core_subsystems(
         peering(context, peers.streams, consensus.raft),
         branch_lookups(context),
         key_value_store(context),
+        shared_keys(context, network.router.datacenters, lambda: consensus.raft.applied_index),
         sessions(context),
         streaming(
             context,

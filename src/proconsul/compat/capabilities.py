@@ -99,6 +99,8 @@ class Capability(Flag):
     """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
     SITE_FINDINGS = 1 << 39
     """Reports the findings of sites, and says in gossip whether it needs a restart (ADR 83)."""
+    SHARED_KEYS = 1 << 43
+    """Stores `shared-keys` entries, and keeps the copies of their keys read-only (ADR 86)."""
     DECLARATIONS = 1 << 45
     """Remembers the services of machines, and serves invitations that name a predecessor (ADR 87)."""
 

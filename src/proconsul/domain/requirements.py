@@ -23,6 +23,7 @@ from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.federation.tombstones import TOMBSTONES
 from proconsul.domain.fields import Field, Tag, declared_fields
+from proconsul.domain.kv.sharing import SHARED_PREFIXES
 from proconsul.domain.kv.txn import TxnRequest
 from proconsul.domain.mesh.intentions.types import DELETE, IntentionRequest
 from proconsul.domain.system_metadata import (
@@ -74,6 +75,8 @@ def guarded_requirements(value: Any) -> list[Requirement]:
         return [Requirement("the list of machines", Capability.MEMBERSHIP)]
     if isinstance(row, SystemMetadataEntry) and row.key.startswith(TOMBSTONES.key()):
         return [Requirement("the tombstones of pruned machines", Capability.PRUNING)]
+    if isinstance(row, SystemMetadataEntry) and row.key.startswith(SHARED_PREFIXES.key()):
+        return [Requirement("shared keys", Capability.SHARED_KEYS)]
     if isinstance(row, SystemMetadataEntry) and row.key == ROLES.key() and row.value:
         value = ROLES.decode(row.value)
     if isinstance(value, Roles):  # an older server may drop a topology without relays

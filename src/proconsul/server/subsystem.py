@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 from msgspec import Struct, field
+from typing_extensions import override
 
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.rpc.table import Endpoint
 from proconsul.server.replication.replicator import Replicator
 
@@ -37,6 +39,8 @@ class Subsystem(Struct, frozen=True):
     """Converts the state to the form that this server of Consul expects, before it is added to Raft."""
     prepare_restore: Work | None = None
     """Runs instead of `prepare` and of all routines in a primary that has lost its state."""
+    findings: Callable[[], Iterable[Finding]] = tuple
+    """Returns the faults that its leader routines know of. It does no I/O."""
 
     def routines(self, *, is_primary: bool) -> dict[str, Work]:
         """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""
@@ -44,6 +48,30 @@ class Subsystem(Struct, frozen=True):
         return {**self.leader_routines, **of_role}
 
 
-def replicators_of(subsystems: Sequence[Subsystem]) -> dict[str, Replicator]:
-    """Returns the replicators of all these subsystems, by kind."""
-    return {kind: loop for owner in subsystems for kind, loop in owner.replicators.items()}
+class _NeededReplicators(Mapping[str, Replicator]):
+    def __init__(self, replicators: dict[str, Replicator]) -> None:
+        self._replicators = replicators
+
+    @override
+    def __getitem__(self, kind: str) -> Replicator:
+        return self._replicators[kind]
+
+    @override
+    def __iter__(self) -> Iterator[str]:
+        return (kind for kind, loop in self._replicators.items() if loop.is_needed())
+
+    @override
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+def replicators_of(subsystems: Sequence[Subsystem]) -> Mapping[str, Replicator]:
+    """Returns the replicators of these subsystems, by kind. Iterating skips those that are not needed now."""
+    return _NeededReplicators(
+        {kind: loop for owner in subsystems for kind, loop in owner.replicators.items()}
+    )
+
+
+def findings_of(subsystems: Sequence[Subsystem]) -> list[Finding]:
+    """Returns the findings of all these subsystems."""
+    return [finding for owner in subsystems for finding in owner.findings()]

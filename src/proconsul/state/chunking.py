@@ -2,6 +2,7 @@
 
 Each chunk has a protobuf `ChunkInfo` in the log's extensions.
 All chunks of an operation are from one term. When a new term begins, incomplete operations are dropped.
+The parts of a large change to shared keys are collected here too, and so survive in snapshots.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from msgspec import Raw
 from proconsul import proto
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.kv.sharing import KeyCopyRequest
 from proconsul.state.errors import FsmError
 from proconsul.util.errors import WireError
 
@@ -42,7 +44,21 @@ class ChunkAssembler:
 
     def add(self, data: bytes, extensions: bytes, term: int) -> bytes | None:
         """The whole command once its last chunk is here, else None. Raises `FsmError`."""
-        op, sequence, count = _parse(extensions)
+        chunks = self._collect(data, *_parse(extensions), term)
+        return None if chunks is None else b"".join(chunks)
+
+    def add_part(self, data: bytes, part: KeyCopyRequest, term: int) -> list[bytes] | None:
+        """Returns all encoded parts of our own command after its last one, else None. Raises `FsmError`.
+
+        A leader sends one such command at a time, so a first part ends any that was abandoned.
+        """
+        if part.sequence == 0 and part.count > 1:
+            self._ops.clear()
+        return self._collect(data, part.operation, part.sequence, part.count, term)
+
+    def _collect(
+        self, data: bytes, op: int, sequence: int, count: int, term: int
+    ) -> list[bytes] | None:
         if not 0 < count <= _CHUNKS_MAX or sequence >= count:
             raise FsmError(f"invalid chunk {sequence} of {count}")
         if term > self._term:
@@ -55,7 +71,7 @@ class ChunkAssembler:
         if any(chunk is None for chunk in chunks):
             return None
         del self._ops[op]
-        return b"".join(chunk for chunk in chunks if chunk is not None)
+        return [chunk for chunk in chunks if chunk is not None]
 
     def dump(self) -> bytes:
         """The body of the snapshot's chunking record."""

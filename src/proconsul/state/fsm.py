@@ -41,6 +41,7 @@ from proconsul.state import (
     prepared_queries,
     restore,
     sessions,
+    shared_keys,
     snapshot,
     system_metadata,
     txn,
@@ -98,6 +99,10 @@ class Fsm:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
             body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
             request = decode_command(number, body) if number in _DECODED else body
+            if number == MessageType.KEY_COPY:
+                if (parts := self._chunker.add_part(body, request, term)) is None:
+                    return None
+                request = [decode_command(number, part) for part in parts]
             result = self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
             return error
@@ -105,7 +110,7 @@ class Fsm:
             return failed.outcome
         except WireError as error:
             raise FsmError(f"command of type {number}: {error}") from error
-        return self.apply(index, result) if command is _open_guard else result
+        return self.apply(index, result, term=term) if command is _open_guard else result
 
     def snapshot(self) -> Iterator[bytes]:
         """The current state in chunks, encoded while iterated; later writes do not show."""
@@ -164,6 +169,8 @@ def _deregister(tx: Transaction, request: DeregisterRequest) -> None:
 
 def _change_key(tx: Transaction, request: KVSRequest) -> bool | None:
     entry = request.dir_ent
+    if tx.t.shared_prefixes:
+        shared_keys.refuse_write_to_copy(tx.t, request.op, entry.key)
     match request.op:
         case kv_domain.KV_SET:
             kv.set_entry(tx, entry)
@@ -242,7 +249,8 @@ _DECODED = frozenset({
     MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
     MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
     MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
-    MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA, *peerings.COMMANDS,
+    MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA, MessageType.KEY_COPY,
+    *peerings.COMMANDS,
 })  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
 get the bytes, because they keep the fields that our structs lack."""
@@ -256,6 +264,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.SERVICE_INTENTIONS: config_entries.apply,
     MessageType.PREPARED_QUERY: prepared_queries.apply,
     MessageType.KVS: _change_key,
+    MessageType.KEY_COPY: shared_keys.apply,
     MessageType.COORDINATE_BATCH_UPDATE: coordinates.batch_update,
     MessageType.AUTOPILOT: set_autopilot,
     MessageType.CONNECT_CA: connect.apply,
@@ -271,5 +280,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.RESOURCE_OPERATION: kept.apply_resource,
     MessageType.CENSUS: lambda _tx, _body: None,  # usage figures for HashiCorp's licensing
 }
-_VERBATIM = frozenset({MessageType.KVS, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS})
+_VERBATIM = frozenset(
+    {MessageType.KVS, MessageType.KEY_COPY, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS}
+)
 """These commands are protobuf, or have no nested values."""

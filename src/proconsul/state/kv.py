@@ -14,7 +14,10 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import has_same_bytes
+from proconsul.domain.errors import DomainError
+from proconsul.domain.kv.sharing import SHARED_PREFIXES, SharedPrefix
 from proconsul.domain.kv.types import DirEntry
+from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key, session_key, uuid_key
 from proconsul.state.sorted_rows import SortedRows
@@ -199,6 +202,23 @@ def unlock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
     return set_entry(tx, freed, update_session=True)
 
 
+def note_shared_prefix(
+    tx: Transaction, key: str, old: SystemMetadataEntry | None, new: SystemMetadataEntry | None
+) -> None:
+    """Keeps `Tables.shared_prefixes` equal to its rows in the system metadata. Raises `StateError`."""
+    if not key.startswith(SHARED_PREFIXES.key()):
+        return
+    try:
+        before, after = (row and SHARED_PREFIXES.decode(row.value) for row in (old, new))
+    except DomainError as error:
+        raise StateError(str(error)) from error
+    if before and before.prefix in tx.t.shared_prefixes:
+        tx.remove(tx.t.shared_prefixes, before.prefix)
+    if after:
+        tx.put(tx.t.shared_prefixes, after.prefix, after)
+    tx.touch(SHARED_PREFIXES.name)
+
+
 class KvQueries:
     """Reads of the key-value store."""
 
@@ -212,6 +232,17 @@ class KvQueries:
         """One key. Its index is the row's own, or the store's while there is no row."""
         watch = Watch(self._watches, (kv_key(key),), partial(self._index_of, key))
         return QueryResult(self._index_of(key), self._tables().kvs.get(key), watch)
+
+    def part(self, prefix: str) -> QueryResult[SortedRows[DirEntry]]:
+        """Returns the rows under a prefix, which later writes do not affect, and the index of all keys."""
+        t = self._tables()
+        watch = Watch(self._watches, (kv_prefix_key(prefix),))
+        return QueryResult(max(t.max_index(KVS, TOMBSTONES), 1), t.kvs.part(prefix), watch)
+
+    def shared_prefixes(self) -> QueryResult[dict[str, SharedPrefix]]:
+        """Returns the records of the shared prefixes, originals and copies. The index is always 1."""
+        watch = Watch(self._watches, (SHARED_PREFIXES.name,))
+        return QueryResult(1, self._tables().shared_prefixes.copy(), watch)
 
     def _index_of(self, key: str) -> int:
         t = self._tables()

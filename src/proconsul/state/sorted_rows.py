@@ -133,6 +133,24 @@ class SortedRows(Generic[V]):
             chunk.is_shared = True
         return part
 
+    def differences(self, other: SortedRows[V]) -> Iterator[tuple[str, V | None, V | None]]:
+        """Yields each key whose rows are not the same object, with the row here and that in `other`.
+
+        Chunks that both tables share are skipped, so two `part`s of one table are compared quickly.
+        """
+        common = set(map(id, self._chunks)).intersection(map(id, other._chunks))
+        ours: dict[str, V] = {}
+        theirs: dict[str, V] = {}
+        for chunks, rows in ((self._chunks, ours), (other._chunks, theirs)):
+            for chunk in chunks:
+                if id(chunk) not in common:
+                    rows.update(chunk.rows)
+        for key, row in ours.items():
+            if (other_row := theirs.pop(key, None)) is not row:
+                yield key, row, other_row
+        for key, row in theirs.items():
+            yield key, None, row
+
     def _range(self, prefix: str) -> tuple[dict[str, V], list[_Chunk[V]], dict[str, V]]:
         """Returns the rows with `prefix`: those of the first chunk, whole chunks, and those of the last."""
         first = bisect_left(self._last, prefix)

@@ -32,7 +32,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.state import intention_index
+from proconsul.state import intention_index, kv
 from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -183,6 +183,7 @@ METADATA = Table(
     "record",
     "system-metadata",
     key=lambda entry: go_lower(entry.key),
+    note=kv.note_shared_prefix,
 )
 
 TABLES: dict[MessageType, Table[Any]] = {

@@ -16,6 +16,7 @@ from proconsul.domain.catalog.coordinate import NodeCoordinate
 from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck, Node, NodeService
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.kv.session import Session
+from proconsul.domain.kv.sharing import SharedPrefix
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
@@ -127,6 +128,8 @@ class Tables:
         self.tombstones: SortedRows[int] = SortedRows(index_of=int)
         self.locks: SortedRows[str] = SortedRows()
         """The keys that are locked, each with the ID of its session."""
+        self.shared_prefixes: dict[str, SharedPrefix] = {}
+        """By prefix: the decoded records of `domain.kv.sharing`, which each write of a key consults."""
         self.sessions: dict[str, Session] = {}
         self.session_keys: dict[str, dict[str, None]] = {}
         self.node_sessions: dict[str, dict[str, Session]] = {}

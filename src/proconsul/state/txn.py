@@ -23,9 +23,10 @@ from proconsul.domain.kv.txn import (
     TxnOp,
     TxnResult,
     TxnServiceOp,
+    writes,
 )
 from proconsul.domain.kv.types import DirEntry
-from proconsul.state import intentions, kv, sessions
+from proconsul.state import intentions, kv, sessions, shared_keys
 from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
@@ -85,6 +86,8 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
     if tx.t.rules.validates_keys_on_lookup and not all(_names(op)):
         raise StateError("failed lookup: index error: object is missing a value for this index")
     if op.kv is not None:
+        if tx.t.shared_prefixes and writes(op):
+            shared_keys.refuse_write_to_copy(tx.t, op.kv.verb, op.kv.dir_ent.key)
         return _kv(tx, op.kv)
     if bytes(op.intention) != bytes(NIL):
         intentions.change_row(tx, bytes(op.intention))

@@ -299,13 +299,17 @@ class Watch:
             self._version = version
         return True
 
+    def has_fired(self) -> bool:
+        """Returns True if a commit may have changed the result since it was read."""
+        registry = self._registry
+        return registry.version != self._version and registry.has_changed(self._keys, self._version)
+
     def add(self, callback: Callback) -> None:
         """Call `callback` once, after the next commit that concerns the result.
 
         If that commit came while the result was computed, `callback` is called before `add` returns.
         """
-        registry = self._registry
-        if registry.version != self._version and registry.has_changed(self._keys, self._version):
+        if self.has_fired():
             callback()
             return
         self.cancel(callback)

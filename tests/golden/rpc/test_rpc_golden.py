@@ -42,6 +42,7 @@ ELSEWHERE = {
     "Branch.ConfigEntries",
     "Branch.Intentions",
     "Branch.Generation",
+    "KVS.SharedChanges",
     "Subscription.Change",
     "Subscription.Poll",
     "Status.DialBack",

@@ -106,6 +106,29 @@ def test_a_disk_with_the_wrong_past_costs_no_write_and_no_call(text: str) -> Non
     assert (outcome.excuses, outcome.refused, outcome.impossible) == ([], 0, 0)
 
 
+SHARED_KEYS = {
+    "promote dc2 +5; restore dc1 0 +5; restore dc2 0 +15; promote dc1 +5": 0,
+    "power_off dc2 +5; wait +5; power_off dc1 +0; power_on b1 +5; force dc2 off +15": 1,
+    "restore dc1 1 +15; promote dc3 +5; restore dc3 1 +15": 1,
+}
+"""The steps, and how often the operator then has to resume the sharing at least."""
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        pytest.param(steps, marks=pytest.mark.extended if number else pytest.mark.slow)
+        for number, steps in enumerate(SHARED_KEYS)
+    ],
+)
+def test_shared_keys_survive_restores_and_promotions(steps: str) -> None:
+    outcome = play(History.parse(f"0 single single single +shared-keys; {steps}"))
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)
+    assert (outcome.refused, outcome.impossible) == (0, 0)
+    assert min(outcome.counts["sharing resumed"], 1) == SHARED_KEYS[steps]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",

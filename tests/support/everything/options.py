@@ -93,6 +93,7 @@ OPTIONS = {
     ),
     "peer": Option(mesh={"Peering.PeerThroughMeshGateways": True}, uses=("exported-services",)),
     "edge": Option(uses=("api-gateway", "bound-api-gateway", "tcp-route", "http-route")),
+    "shared-keys": Option(uses=("shared-keys",)),
     "read-replica": Option(uses=("setup -read-replica", "read_replica"), is_layout=True),
     "relays": Option(uses=("invite -spoke",), is_layout=True),
     "branch": Option(uses=("invite -branch", "invite -full"), is_layout=True),

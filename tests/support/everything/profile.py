@@ -176,7 +176,17 @@ class Profile:
         self._add_caller("c2", "job", list(SITES))
         self._add_peer()
         self._add_edge()
+        self._share_keys()
         self.await_calls()
+
+    def _share_keys(self) -> None:
+        self.api("PUT", "kv/prices/milk", 119)
+        entry = {"Kind": "shared-keys", "Name": "prices", "Prefix": "prices/", "Datacenters": ["*"]}
+        self.api("PUT", "config", entry)
+        for name in ("c2", *SITES.values()):
+            assert (
+                self.machines.until(partial(self.api, "GET", "kv/prices/milk?raw", at=name)) == 119
+            )
 
     def allow(self, *sources: str) -> None:
         for source in sources:

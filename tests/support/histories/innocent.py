@@ -243,6 +243,7 @@ class InnocentEvents:
             self._finish_replacements()
             invariants.machines_work(ledger)
             invariants.writes_survive(ledger)
+            self._optional.shared_keys.copies_agree()
             invariants.all_calls_follow(ledger, "allow")
             invariants.status_is_green(ledger)
         except AssertionError as problem:

@@ -15,6 +15,7 @@ from tests.support.everything.profile import (
     edge_entries,
 )
 from tests.support.histories.ledger import Ledger
+from tests.support.histories.shared_keys import SharedKeys
 from tests.support.simulation.administration import accepts, administrator
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -30,6 +31,7 @@ class OptionalFeatures:
         self._federation = ledger.federation
         self._home = "dc1"
         self._peer: Machine | None = None
+        self.shared_keys = SharedKeys(ledger)
         self.peerings = 0
         """How often the peering was established."""
 
@@ -44,6 +46,7 @@ class OptionalFeatures:
             self.start_edge()
         for entry in entries:
             federation.server().put("/v1/config", entry)
+        self.shared_keys.converge()
         if "peer" in federation.options:
             self._peer = self._peer or self._found_peer()
             self._establish(self._peer)

@@ -120,6 +120,7 @@ class _Run:
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.counts |= self._sites.counts if self._sites else {}
         outcome.counts["peerings"] = self._optional.peerings
+        outcome.counts["sharing resumed"] = self._optional.shared_keys.remedies
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:
@@ -127,6 +128,7 @@ class _Run:
         crashes = self._federation.journal.crashes
         require(not crashes, "".join(crashes[:1]))
         self._clients.verify()
+        self._optional.shared_keys.verify()
         if self._sites:
             self._sites.verify()
         with without_retry():
@@ -165,6 +167,7 @@ class _Run:
             self._steps.spoke(datacenter)
         self._ledger.mesh_changes += 1
         self._ledger.start_writes()
+        self._optional.shared_keys.start_writes()
         self._clients.start()
         self._federation.sleep(SPREAD_S)
         self._clients.call_all()
@@ -177,6 +180,7 @@ class _Run:
         self._budgets.suspend()
         for step in (*self._outcome.history.steps, "calm +0"):
             self._note(step)
+            self._optional.shared_keys.note(step)
             kind, *arguments, pause_s = step.split()
             try:
                 getattr(events, kind)(*arguments)
@@ -184,6 +188,7 @@ class _Run:
                 self._outcome.impossible += 1
                 self._note(f"    impossible: {reason}")
             self._ledger.start_writes()
+            self._optional.shared_keys.start_writes()
             self._federation.sleep(float(pause_s))
             events.verify()
             self.verify()
@@ -193,6 +198,7 @@ class _Run:
         actions, _, pause_s = step.rpartition(" ")
         commands = [action.split() for action in actions.split(" & ")]
         self._note(step)
+        self._optional.shared_keys.note(step)
         self._disk_steps.save_disks(self._returning)
         self._clients.hurry()
         was_calm = not self._circumstances.unsettled
@@ -213,6 +219,7 @@ class _Run:
         if self._branches:
             self._branches.attack(is_working=was_calm and not self._has_faults)
         self._ledger.start_writes()
+        self._optional.shared_keys.start_writes()
         self._federation.sleep(float(pause_s))
         self._prune()
         self._note_agreement()
@@ -379,5 +386,6 @@ class _Run:
         self._operator.remove_withdrawn()
         self._operator.deploy_services()
         self._optional.converge()
+        self._optional.shared_keys.copies_agree()
         invariants.calls_follow(ledger, "allow")
         invariants.status_is_green(ledger)

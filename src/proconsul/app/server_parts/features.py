@@ -32,7 +32,7 @@ from proconsul.server.integrity.comparison import ReplicaComparison
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
-from proconsul.server.subsystem import replicators_of
+from proconsul.server.subsystem import findings_of, replicators_of
 from proconsul.state.amendment import Amendment
 
 if TYPE_CHECKING:
@@ -71,6 +71,7 @@ class FederationParts:
             publisher=self.gateway_publisher,
             with_other_gossip_key=self.membership_exchange.with_other_gossip_key,
             replicators=lambda: replicators_of(cycles.subsystems.get()),
+            findings=lambda: findings_of(cycles.subsystems.get()),
             standing=cluster.standing,
             unresponsive=self.recorder.silent,
             last_seen=self.recorder.last_seen,

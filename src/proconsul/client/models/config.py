@@ -825,6 +825,20 @@ class ServiceSplitterConfigEntry(Model):
     modify_index: int = json_field("ModifyIndex")
 
 
+class SharedKeysConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    prefix: str = json_field("Prefix")
+    datacenters: list[str] = json_field("Datacenters")
+    all_branches: bool = json_field("AllBranches")
+    overwrite_local_keys: bool = json_field("OverwriteLocalKeys")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
 class SourceIntention(Model):
     """An object of `config.put` and other operations."""
 

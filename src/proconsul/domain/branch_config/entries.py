@@ -61,6 +61,9 @@ def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
     """Returns the branch's copy of an entry, or None if it gets none."""
     if entry.KIND in c.LOCAL_KINDS or has_private_key(entry):
         return None
+    if isinstance(entry, c.SharedKeysConfigEntry):  # It does not learn who else gets the keys.
+        copy = replace(entry, datacenters=[branch], all_branches=False, meta=None)
+        return copy if entry.includes(branch, is_branch=True) else None
     if shared_with(entry) & {branch, c.WILDCARD}:
         return entry
     if entry.KIND not in _FIELDS:
@@ -68,14 +71,14 @@ def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
     if Choices.of(entry):  # The mark keeps a branch's own service from failing over to a namesake.
         return replace(entry, meta=MANAGED_BY)
     entry = _without_notes(entry)
-    copy = _only(_without_credentials(entry), f"{_COMMON} {_FIELDS[entry.KIND]}")
+    reduced = _only(_without_credentials(entry), f"{_COMMON} {_FIELDS[entry.KIND]}")
     names = zip(entry.__struct_fields__, entry.__struct_encode_fields__, strict=True)
     changed = [
         shown
         for name, shown in names
-        if getattr(entry, name) and getattr(entry, name) != getattr(copy, name)
+        if getattr(entry, name) and getattr(entry, name) != getattr(reduced, name)
     ]
-    return replace(copy, meta={WITHHELD: ",".join(changed)} if changed else None)
+    return replace(reduced, meta={WITHHELD: ",".join(changed)} if changed else None)
 
 
 def claim_placeholders(entries: Sequence[c.ConfigEntry]) -> list[c.JWTProviderConfigEntry]:

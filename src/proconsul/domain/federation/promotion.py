@@ -61,6 +61,8 @@ class ServerFacts(GoStruct, frozen=True):
     """True if its datacenter has a key of the agents' CA."""
     is_token_untested: bool = False
     """True if `token_problem` is a failure to reach the target, and not a denial."""
+    shared_prefixes: tuple[str, ...] = ()
+    """The prefixes of shared keys of which its datacenter has a complete copy."""
 
 
 class PromotionPlan(GoStruct, frozen=True):

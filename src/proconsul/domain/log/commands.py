@@ -23,6 +23,7 @@ from proconsul.domain.catalog.types import DeregisterRequest, RegisterRequest, m
 from proconsul.domain.catalog.validate import free_form_problem, is_uuid
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.kv.session import SessionRequest
+from proconsul.domain.kv.sharing import KeyCopyRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
 from proconsul.domain.log.loose_fields import check_loose_fields
@@ -87,10 +88,12 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.UPDATE_VIRTUAL_IP: ServiceVirtualIP,
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
+    MessageType.KEY_COPY: KeyCopyRequest,
 }
 COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
     MessageType.UPDATE_VIRTUAL_IP: Requirement("manual virtual IPs", Capability.VIRTUAL_IPS),
+    MessageType.KEY_COPY: Requirement("shared keys", Capability.SHARED_KEYS),
     **dict.fromkeys(PEERING_COMMANDS, Requirement("peerings", Capability.PEERING)),
 }
 """The commands that a leader proposes only if all servers have a capability."""

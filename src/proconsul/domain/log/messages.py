@@ -68,6 +68,8 @@ class MessageType(IntEnum):
     """`CONFIG_ENTRY` for this kind, in the log only. Consul does not know the number, and skips it."""
     RECORD = 121
     """A compare-and-set of `SYSTEM_METADATA`, which only older logs contain."""
+    KEY_COPY = 122
+    """Our own (`domain.kv.sharing`), in the log only. It always has a guard."""
 
 
 PEERING_COMMANDS = range(MessageType.PEERING_WRITE, MessageType.PEERING_SECRETS_WRITE + 1)

@@ -16,7 +16,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.diagnosis.causes.replication import FAILS
 from proconsul.domain.diagnosis.causes.routes import GOSSIP_KEY, UNKNOWN_DATACENTER
-from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.remedies import (
     investigate,
@@ -68,6 +68,7 @@ class StatusReporter:
         publisher: FederationStateAntiEntropy,
         with_other_gossip_key: Callable[[], set[str]],
         replicators: Callable[[], Mapping[str, Replicator]],
+        findings: Callable[[], list[Finding]],
         standing: Standing,
         unresponsive: Callable[[], set[str]],
         last_seen: Mapping[str, float],
@@ -83,6 +84,7 @@ class StatusReporter:
         self._federation = federation
         self._publisher = publisher
         self._replicators = replicators
+        self._findings = findings
         self._with_other_gossip_key = with_other_gossip_key
         # It has its own counters, so that a diagnosis does not change the metrics.
         self._connect = GatewayConnect(tls, GatewayTraffic()) if federation and tls else None
@@ -156,7 +158,9 @@ class StatusReporter:
         from proconsul.federation.status.health.inspection import Inspector
 
         locator = self._federation.locator if self._federation else None
-        return Inspector(self._context, self._network, locator, self._replicators, self.standing)
+        return Inspector(
+            self._context, self._network, locator, self._replicators, self._findings, self.standing
+        )
 
     async def dial_back(self, request: DialBackRequest, _call: Call) -> str:
         """Returns the cause for which our gateways do not lead to the requesting server, or "".

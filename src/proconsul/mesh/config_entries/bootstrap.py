@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import nullcontext
 
 from msgspec.structs import replace
 
@@ -13,6 +14,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_INTENTIONS,
     UPSERT_CAS,
     ConfigEntry,
+    SharedKeysConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
@@ -20,6 +22,7 @@ from proconsul.mesh.config_entries.admission import check_among_others
 from proconsul.mesh.config_entries.destinations import has_rows
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import changing_share
 from proconsul.server.reads import RequestError
 from proconsul.state import export_graph
 from proconsul.state.errors import StateError
@@ -55,8 +58,16 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
-        if await commit_entry(context, request) is True:
-            log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
+        try:
+            async with (
+                changing_share(context, entry)
+                if isinstance(entry, SharedKeysConfigEntry)
+                else nullcontext()
+            ):
+                if await commit_entry(context, request) is True:
+                    log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
+        except RequestError as error:
+            log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
 
 
 def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:

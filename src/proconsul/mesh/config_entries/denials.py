@@ -8,7 +8,9 @@ from proconsul.domain.errors import MissingPermissionError, PermissionDeniedErro
 from proconsul.domain.mesh.config_entries.kinds import (
     BOUND_API_GATEWAY,
     SERVICE_INTENTIONS,
+    SHARED_KEYS,
     ConfigEntry,
+    SharedKeysConfigEntry,
 )
 
 _MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
@@ -16,6 +18,8 @@ _MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
 
 def read_denied(entry: ConfigEntry) -> MissingPermissionError:
     """Returns the error for a requested entry whose `can_read` is False."""
+    if entry.KIND == SHARED_KEYS:
+        return MissingPermissionError("operator:read")
     if entry.can_read(_MESH_ONLY):
         return MissingPermissionError("mesh:read")
     return MissingPermissionError(f"{_resource(entry)}:read", entry.name)
@@ -27,6 +31,10 @@ def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> PermissionDenied
         return PermissionDeniedError(
             "only writeable by controller: change the api-gateway or its routes"
         )
+    if isinstance(entry, SharedKeysConfigEntry):
+        if authorizer.operator_write():
+            return MissingPermissionError("key:write", entry.prefix)
+        return MissingPermissionError("operator:write")
     if entry.can_write(_MESH_ONLY):
         return MissingPermissionError("mesh:write")
     unreadable = [name for name in entry.related_services() if not authorizer.service_read(name)]

@@ -63,6 +63,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import changing_share
 from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.tables import entry_key
@@ -150,6 +151,8 @@ class ConfigEntries:
 
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
+        if isinstance(entry, c.SharedKeysConfigEntry):
+            return changing_share(self._context, entry)
         if entry.kind == c.SERVICE_INTENTIONS:
             return exclusively(self._context, entry.name)
         return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()

@@ -16,6 +16,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays, reap_forever
+from proconsul.server.kv.shares import needs_fence, refuse_copy
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.server.subsystem import Subsystem
@@ -43,7 +44,15 @@ class Kvs:
         require(allowed, "key:write", key)
         if not is_byte_field(request.dir_ent.raw_value):
             raise RequestError(kv.VALUE_NO_BYTES)
+        if needs_fence(self._context, ((request.op, key),)):
+            async with self._context.shared_writes.admit():
+                return await self._commit(request)
+        return await self._commit(request)
+
+    async def _commit(self, request: kv.KVSRequest) -> bool:
+        key = request.dir_ent.key
         async with self._context.write_slot(len(request.dir_ent.raw_value)):
+            refuse_copy(self._context, request.op, key)
             if request.op == kv.KV_LOCK:
                 session = request.dir_ent.session
                 if session and (problem := id_problem(session)):

@@ -6,6 +6,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import nullcontext
 from itertools import accumulate
 
 from msgspec.structs import replace
@@ -37,6 +38,7 @@ from proconsul.server.catalog.registration import prepared_service, refuse_repea
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays
+from proconsul.server.kv.shares import needs_fence, refuse_copy
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, refuse, with_meta
 from proconsul.state.txn import Results, TreeResult, TxnOutcome
@@ -59,8 +61,13 @@ class Txn:
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
         ops = _bounded(request.ops)
+        written = ((op.kv.verb, op.kv.dir_ent.key) for op in ops if op.kv and writes(op))
+        is_fenced = needs_fence(self._context, written)
         # The slot is released before the results are filtered, because filtering may take long.
-        async with self._context.write_slot(_value_bytes(request)):
+        async with (
+            self._context.shared_writes.admit() if is_fenced else nullcontext(),
+            self._context.write_slot(_value_bytes(request)),
+        ):
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.TXN, request)
             prepared, errors = self._prepared(ops, call.authorizer)
@@ -147,8 +154,10 @@ class Txn:
             )
 
     def _check_state(self, op: TxnOp) -> None:
-        """Raises `RequestError` for a key with a lock delay, and for rows beyond the catalog's limits."""
+        """Raises `DomainError` for a copied key, a lock delay, and rows beyond the catalog's limits."""
         store = self._context.store
+        if op.kv is not None and writes(op):
+            refuse_copy(self._context, op.kv.verb, op.kv.dir_ent.key)
         if op.check is not None and op.check.verb in {"set", "cas"}:
             refuse_repeated_tags(store.tables, op.check.check.node, None, [op.check.check])
         if op.service is not None and op.service.verb in {"set", "cas"}:

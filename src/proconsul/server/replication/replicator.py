@@ -2,7 +2,7 @@
 
 Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the response with
 our own state, and commits the differences to our Raft, at a limited rate. There is one `Replica` for each
-kind of data: federation states, config entries, intentions, CA roots, ACL tokens, policies and roles.
+kind of data: federation states, config entries, intentions, CA roots, ACLs, and shared keys.
 Unlike in Consul, a list counts only if its source passed the same check before and after it (ADR 17).
 """
 
@@ -105,9 +105,10 @@ class ReplicationStatus(Struct):
 class Replica(Protocol[Rows]):
     """One kind of replicated data: how to read it in the primary and how to write it here."""
 
-    async def fetch(self, min_index: int, token: str) -> tuple[int, Rows]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Rows | None]:
         """Returns the primary's index and rows, when the index exceeds `min_index` or the query times out.
 
+        The rows may be None if the replica knows by their content that there is nothing to commit.
         Raises `ProconsulError` or `TimeoutError`.
         """
         ...
@@ -179,8 +180,13 @@ class Replicator:
         wall: Callable[[], float],
         limits: RateLimits | None = None,
         metrics_prefix: str = "",
+        is_needed: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds."""
+        """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds.
+
+        `is_needed()` returns False while the datacenter gets no data of this kind. Reports then omit it.
+        """
+        self.is_needed = is_needed
         limits = limits or RateLimits()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
         self._round_once = partial(self._round, replica)
@@ -235,7 +241,8 @@ class Replicator:
         status.primary_index = index
         progress = RoundProgress(status, self._apply_limiter, self._log)
         try:
-            await replica.commit(rows, status.remote_index, progress)
+            if rows is not None:
+                await replica.commit(rows, status.remote_index, progress)
         except IncompleteCopyError as error:
             self._failed(error)
             status.remote_index = status.committed_index = index
@@ -245,12 +252,14 @@ class Replicator:
 
     async def _fetch(
         self, replica: Replica[Rows], token: str, last: int
-    ) -> tuple[int, Rows] | None:
+    ) -> tuple[int, Rows | None] | None:
         """Returns the primary's index and rows, or None if the round has to start again from index 0."""
         verify = self._source.verify
         if not last:
             self._verified = token, await verify(token) if verify else None
         index, rows = await replica.fetch(last, token)
+        if rows is None:  # Nothing will be changed, so no evidence is needed.
+            return index, None
         # At a restore, Consul returns the same index and the rows from before it.
         if last and index == last:
             index, rows = await replica.fetch(0, token)

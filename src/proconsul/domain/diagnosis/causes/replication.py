@@ -74,3 +74,52 @@ NOT_LEADER = Cause(
     investigate("check that there is a leader that runs proconsul"),
     follows_from=(routes.NO_LEADER,),
 )
+KEYS_LAG = Cause(
+    "keys-lag",
+    Component.REPLICATION,
+    Severity.WARNING,
+    "Datacenters lack changes to shared keys.",
+    investigate(
+        "a datacenter catches up by itself once it is connected. If it is, look for its own findings,"
+        " and check that its servers are newer than proconsul 0.2.0"
+    ),
+)
+KEYS_CONFLICT = Cause(
+    "keys-conflict",
+    Component.REPLICATION,
+    Severity.CRITICAL,
+    "A datacenter gets no shared keys under a prefix, because they would replace its own keys.",
+    investigate(
+        "save them with `proconsul kv export -datacenter {datacenter} {prefix}`, and import those that"
+        " all need in the primary. Then run `proconsul kv delete -recurse -datacenter {datacenter}"
+        " {prefix}`, or set OverwriteLocalKeys in the shared-keys entry"
+    ),
+)
+KEYS_DIVERGED = Cause(
+    "keys-diverged",
+    Component.REPLICATION,
+    Severity.CRITICAL,
+    "A copy of shared keys is kept as it is, because it may be newer than that of a promoted primary.",
+    investigate(
+        "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. To keep its keys,"
+        " `kv import` them in the primary. To give them up, delete the shared-keys entry, and write it"
+        " again with OverwriteLocalKeys"
+    ),
+)
+KEYS_SUSPENDED = Cause(
+    "keys-suspended",
+    Component.REPLICATION,
+    Severity.CRITICAL,
+    "Shared keys are not copied, because the primary was promoted without a complete copy of them.",
+    investigate(
+        "promote a datacenter that has them. Or `kv export` them there, `kv import` them in the primary,"
+        " run `proconsul config delete -kind shared-keys -name {name}`, and write that entry again"
+    ),
+)
+KEYS_TOO_LARGE = Cause(
+    "keys-too-large",
+    Component.REPLICATION,
+    Severity.CRITICAL,
+    "Shared keys are not copied, because their prefix has too many keys or bytes.",
+    investigate("delete keys under the prefix, or share its parts with an entry for each"),
+)

@@ -84,6 +84,7 @@ from proconsul.domain.mesh.config_entries.service_splitter import (
     ServiceSplit,
     ServiceSplitterConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS, SharedKeysConfigEntry
 from proconsul.domain.mesh.config_entries.status import EdgeEntry
 from proconsul.domain.mesh.config_entries.tcp_route import TCP_ROUTE, TCPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.terminating_gateway import (
@@ -117,6 +118,7 @@ __all__ = [
     "SERVICE_RESOLVER",
     "SERVICE_ROUTER",
     "SERVICE_SPLITTER",
+    "SHARED_KEYS",
     "TCP_ROUTE",
     "TERMINATING_GATEWAY",
     "UPSERT",
@@ -156,6 +158,7 @@ __all__ = [
     "ServiceRouterConfigEntry",
     "ServiceSplit",
     "ServiceSplitterConfigEntry",
+    "SharedKeysConfigEntry",
     "SourceIntention",
     "TCPRouteConfigEntry",
     "TerminatingGatewayConfigEntry",
@@ -185,6 +188,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         RoutePolicyConfigEntry,
         HTTPRouteConfigEntry,
         TCPRouteConfigEntry,
+        SharedKeysConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

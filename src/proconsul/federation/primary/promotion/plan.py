@@ -24,6 +24,7 @@ from proconsul.domain.federation.promotion import (
     ServerFacts,
 )
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
@@ -38,6 +39,7 @@ from proconsul.server.replication.replicator import Replicator, diagnose_replica
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.goquote import go_quote
 
 NAMES_MAX = 8
 
@@ -87,6 +89,7 @@ class Planner:
             can_store=self._context.raft_servers().has(Capability.RECORDS),
             can_sign=bool(agent_ca and agent_ca.signers),
             is_token_untested=fault is not None and fault.is_untested,
+            shared_prefixes=tuple(self._context.store.tables.shared_prefixes),
         )
 
     def replicated(self) -> tuple[tuple[str, int], ...]:
@@ -122,6 +125,7 @@ class Planner:
             findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
         findings.update(_declarations(roles, request))
+        findings.update(self._suspensions(request.target, responses))
         return PromotionPlan(
             primary=primary,
             target=request.target,
@@ -244,6 +248,23 @@ class Planner:
                 yield (
                     f"{target} never copied the ACLs or the CA of {primary}: promote another datacenter",
                     True,
+                )
+
+    def _suspensions(
+        self, target: str, responses: Mapping[Destination, ServerFacts | RemoteError | None]
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields a warning for each shared prefix of which the target has no complete copy."""
+        copied = [
+            facts.shared_prefixes
+            for server, facts in responses.items()
+            if server.datacenter == target and isinstance(facts, ServerFacts)
+        ]
+        for entry in self._context.store.config_entries.all_of_type(SharedKeysConfigEntry).value:
+            if copied and not any(entry.prefix in prefixes for prefixes in copied):
+                yield (
+                    f"{target} has no complete copy of the keys under {go_quote(entry.prefix)}, so sharing"
+                    f" them will be suspended. Add {target} to {entry.kind}/{entry.name} first",
+                    False,
                 )
 
     def _lacks_first_copy(self) -> bool:

@@ -58,6 +58,7 @@ class Inspector:
         network: ServerNetwork,
         locator: GatewayLocator | None,
         replicators: Callable[[], Mapping[str, Replicator]],
+        findings: Callable[[], list[Finding]],
         standing: Standing,
     ) -> None:
         self._standing = standing
@@ -65,6 +66,7 @@ class Inspector:
         self._network = network
         self._locator = locator
         self._replicators = replicators
+        self._findings = findings
         self._authority = CertificateAuthority(context)
         self._roll_call = SingleFlight.of_task(
             "roll-call", lambda: roll_call(context, network.gossip.lan), context.spawn, 0.0
@@ -82,6 +84,7 @@ class Inspector:
             )
             found += (*self._authorities(), *signer, *replication, *machines)
             found += self._missing_services()
+            found += self._findings()
             gateways = context.store.catalog.mesh_gateways().value
             found += GatewayGroup(context.datacenter, gateways).maintenance
             if not is_quiet:  # the console has a screen for these

@@ -1,0 +1,69 @@
+"""The config entry `shared-keys`: a prefix of the primary's keys, and who gets copies (ADR 86).
+
+Consul does not have this kind. The keys and the state of the copies are in `domain.kv.sharing`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.match_checks import name_problems
+from proconsul.util.goquote import go_quote
+
+SHARED_KEYS = "shared-keys"
+_PREFIX_LENGTH_MAX = 512
+
+
+class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`shared-keys`. The prefixes of two entries never overlap."""
+
+    KIND = SHARED_KEYS
+    NEEDS = Capability.SHARED_KEYS
+
+    prefix: str = ""
+    datacenters: list[str] | None = None
+    all_branches: bool = False
+    overwrite_local_keys: bool = False
+
+    def includes(self, datacenter: str, *, is_branch: bool) -> bool:
+        """Returns True if this datacenter gets the keys, unless it is the primary."""
+        names = self.datacenters or ()
+        return datacenter in names or WILDCARD in names or (is_branch and self.all_branches)
+
+    @override
+    def normalize(self) -> Self:
+        names = sorted({name.lower() for name in self.datacenters or ()})
+        return replace(super().normalize(), datacenters=names or None)
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from name_problems("Name", self.name)
+        yield from super().problems()
+        prefix = self.prefix
+        if not prefix or prefix.startswith("/"):
+            yield 'Prefix must not be empty or begin with "/": name a folder of keys, such as "prices/"'
+        if len(prefix) > _PREFIX_LENGTH_MAX or not prefix.isprintable():
+            yield f"Prefix must have at most {_PREFIX_LENGTH_MAX} printable characters"
+        if not (self.datacenters or self.all_branches):
+            yield 'no datacenter would get the keys: set Datacenters to names or ["*"], or set AllBranches'
+        for name in self.datacenters or ():
+            if not re.fullmatch(r"[a-z0-9_-]+|\*", name):
+                yield f'Datacenters: {go_quote(name[:64])} is neither the name of a datacenter nor "*"'
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return authorizer.operator_read()
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        # A request to delete has no prefix. The stored entry is checked as well.
+        may_write_keys = not self.prefix or authorizer.key_write_prefix(self.prefix)
+        return authorizer.operator_write() and may_write_keys

@@ -1,0 +1,1 @@
+"""Copies the prefixes of `shared-keys` entries from the primary to other datacenters (ADR 86)."""

@@ -1,0 +1,90 @@
+"""The subsystem of shared keys, and what becomes of their records when a datacenter changes its role."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.domain.kv.sharing import EARLIER_MAX, SHARED_PREFIXES
+from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS, SharedKeysConfigEntry
+from proconsul.federation.shared_keys.copies import Copies
+from proconsul.federation.shared_keys.originals import Originals
+from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.rpc import methods
+from proconsul.rpc.table import Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import CopyCommand, present_term
+from proconsul.server.subsystem import Subsystem
+from proconsul.state.errors import StateError
+
+log = logging.getLogger("proconsul.replication.shared_keys")
+
+
+async def settle_records(context: ServerContext) -> None:
+    """Makes a new primary's copies the originals, and a former primary's originals a copy.
+
+    A primary also releases the prefixes that no entry has. Raises Raft's errors and `StateError`.
+    """
+    store = context.store
+    if not store.tables.shared_prefixes:
+        return
+    async with context.exclusively(SHARED_PREFIXES):
+        term = present_term(context)
+        is_primary = context.config.identity.is_primary
+        entries = store.config_entries.all_of_type(SharedKeysConfigEntry).value
+        command = CopyCommand()
+        for prefix, record in store.kv.shared_prefixes().value.items():
+            version = record.version
+            index, rows, _ = store.kv.part(prefix)
+            if record.is_original:
+                version = replace(version, generation=context.recovered_ms, index=index)
+            if not is_primary:
+                if record.is_original:
+                    command.store(replace(record, is_original=False, version=version))
+            elif not any(entry.prefix == prefix for entry in entries):
+                command.release(prefix)
+            elif not record.is_original or version.term != term.term:
+                tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
+                start = replace(version, digest=tree.digest)
+                earlier = (*record.earlier, start)[-EARLIER_MAX:]
+                command.store(replace(record, is_original=True, version=term, earlier=earlier))
+        if command.prefixes:
+            await command.commit(context)
+
+
+def shared_keys(
+    context: ServerContext, routed: Callable[[], list[str]], log_index: Callable[[], int]
+) -> Subsystem:
+    """`routed()` returns the datacenters with a known server, and `log_index()` the last applied index."""
+
+    def datacenters() -> set[str]:
+        roles = context.membership.roles
+        listed = (state.datacenter for state in context.store.federation.all().value)
+        return {*routed(), *listed, *roles.branches} - roles.removed
+
+    settle = partial(settle_records, context)
+    originals = Originals(context, datacenters, log_index)
+    copies = Copies(context, settle)
+
+    async def prepare() -> None:
+        try:
+            await settle()
+        except StateError as error:  # The routines repeat it. Raising would end the leadership.
+            log.error("cannot take over the shared keys yet: %s", error)
+
+    async def serve() -> None:
+        await settle()
+        await originals.follow()
+
+    return Subsystem(
+        [Endpoint(methods.KVS_SHARED_CHANGES, Cost.ROWS, originals.changes)],
+        prepare=prepare,
+        primary_routines={"shared-keys": serve},
+        secondary_routines={"shared-keys-replication": copies.run},
+        replicators={SHARED_KEYS: copies.replicator},
+        findings=lambda: [*originals.findings(), *copies.findings()],
+    )

@@ -1,0 +1,238 @@
+"""The primary's side: it serves each datacenter the changes of its prefixes, and knows which ones lag.
+
+All state is in the leader's memory, and follows from the store. Datacenters say what they have in each
+request, so nothing polls them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from hashlib import sha256
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from proconsul.domain.base import encode
+from proconsul.domain.diagnosis.causes import replication
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.kv import sharing as s
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
+from proconsul.federation.shared_keys.history import KeyHistory, Page
+from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.rpc.blocking import next_change, wait_s
+from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import present_term
+from proconsul.server.reads import with_meta
+from proconsul.state.watch import Watch
+from proconsul.util.goquote import go_quote
+from proconsul.util.steps import Steps
+
+LAG_S = 10.0
+"""A datacenter lags if it has lacked a change for this long."""
+
+
+class _Share(Struct):
+    """One entry. It is suspended exactly if it has a `problem`."""
+
+    entry: SharedKeysConfigEntry
+    record: s.SharedPrefix
+    """What a datacenter stores with a copy of the present keys."""
+    began_s: float
+    """Since when this leader has served the prefix, on the loop's clock."""
+    history: KeyHistory = field(default_factory=lambda: KeyHistory(KeyTree.empty()))
+    problem: Finding | None = None
+    behind_s: dict[str, float | None] = field(default_factory=dict)
+    """By datacenter: since when it has lacked a change, or None. One that never had all has no row."""
+
+    def heard(self, site: str, stored: str) -> None:
+        """Notes the digest of a datacenter's copy."""
+        if stored == self.history.tree.digest:
+            self.behind_s[site] = None
+        elif self.behind_s.get(site, 0.0) is None:
+            self.behind_s[site] = asyncio.get_running_loop().time()
+
+
+class Originals:
+    """`datacenters()` returns the names of all known ones, and `log_index()` the last applied Raft index."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        datacenters: Callable[[], set[str]],
+        log_index: Callable[[], int],
+    ) -> None:
+        self._context = context
+        self._datacenters = datacenters
+        self._log_index = log_index
+        self._shares: dict[str, _Share] = {}
+        """By prefix. All of them show the same moment of the store."""
+        self._watch: Watch | None = None
+        """Fires once `_shares` is outdated."""
+        self._index = 0
+        self._refreshing = asyncio.Lock()
+        self._changed = Signal()
+
+    async def follow(self) -> None:
+        """Wakes the waiting datacenters after each change, until it is cancelled."""
+        try:
+            while True:
+                await next_change((await self._refresh(),))
+        finally:
+            self._shares = {}
+            self._watch = None
+            self._changed.fire()
+
+    async def changes(self, request: s.KeyChangesRequest, call: Call) -> s.KeyChanges:
+        """`KVS.SharedChanges`. It is denied rather than filtered, so a missing prefix is no longer shared."""
+        context = self._context
+        if not call.branch:
+            call.authorizer.require("acl:write")
+        if request.require_consistent:
+            await context.consistent_read()
+        site = call.branch or request.site
+        known = {row.prefix: row for row in (request.known or ())[: 2 * s.SHARES_MAX]}
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + wait_s(request.max_query_time_ns, context.blocking_limits, context.rng)
+        while True:
+            await self._refresh()
+            shares = list(self._shares_of(site, known, is_branch=bool(call.branch)))
+            for share in shares:
+                share.heard(site, known.get(share.entry.prefix, s.KnownKeys()).stored)
+            tag = _tag(shares)
+            if tag != request.tag:
+                page = Page()
+                listed = [_changes(share, known, page) for share in shares]
+                return with_meta(context, s.KeyChanges(tag=tag, shares=listed), self._index)
+            if not await self._changed.wait(deadline - clock()):
+                return with_meta(context, s.KeyChanges(tag=tag), self._index)
+
+    def _shares_of(
+        self, site: str, known: dict[str, s.KnownKeys], *, is_branch: bool
+    ) -> Iterator[_Share]:
+        """A former primary keeps a suspended prefix, so that promoting it again resumes the sharing."""
+        for prefix, share in self._shares.items():
+            is_kept = share.problem and prefix in known and known[prefix].was_original
+            if share.entry.includes(site, is_branch=is_branch) or (is_kept and not is_branch):
+                yield share
+
+    async def _refresh(self) -> Watch:
+        """Brings `_shares` up to date. Raises `ProconsulError` unless this server may serve them."""
+        context = self._context
+        async with self._refreshing:
+            self._require_leader()
+            if self._watch is None or self._watch.has_fired():
+                index = max(self._log_index(), context.store.last_index(), 1)
+                watch, loaded = await run_steps(self._load(index), internal=True)
+                self._require_leader()
+                self._publish(loaded)
+                self._watch = watch
+                self._index = index
+            return self._watch
+
+    def _require_leader(self) -> None:
+        context = self._context
+        if not context.config.identity.is_primary:
+            raise DomainError(f"{context.datacenter} is not the primary, so it shares no keys")
+        if not context.is_leader:
+            raise NoLeaderError
+
+    def _load(self, index: int) -> Steps[tuple[Watch, list[tuple[_Share, KeyTree]]]]:
+        """Reads the store in its first step. The result is not published yet."""
+        context = self._context
+        store = context.store
+        _, entries, watch = store.config_entries.all_of_type(SharedKeysConfigEntry)
+        _, records, records_watch = store.kv.shared_prefixes()
+        parts = [store.kv.part(entry.prefix) for entry in entries]
+        version = replace(present_term(context), generation=context.recovered_ms, index=index)
+        now_s = asyncio.get_running_loop().time()
+        loaded = []
+        for entry, (_, rows, _) in zip(entries, parts, strict=True):
+            record = records.get(entry.prefix)
+            if record and not (record.is_original and record.version.term == version.term):
+                raise DomainError(f"{context.datacenter} is just taking the shared keys over")
+            share = self._shares.get(entry.prefix) or _Share(entry, s.SharedPrefix(), now_s)
+            is_small = len(rows) <= s.KEYS_MAX
+            tree = share.history.tree
+            if record and is_small:
+                tree = yield from tree.updated(rows)
+            if record and is_small and tree.size <= s.BYTES_MAX:
+                problem = None
+                record = replace(
+                    record, is_original=False, version=replace(version, digest=tree.digest)
+                )
+            else:
+                problem = _too_large(entry) if record else _incomplete(entry, context.datacenter)
+                record = s.SharedPrefix(entry.prefix)
+            loaded.append((replace(share, entry=entry, record=record, problem=problem), tree))
+        return watch.merged(records_watch, *(part.watch for part in parts)), loaded
+
+    def _publish(self, loaded: list[tuple[_Share, KeyTree]]) -> None:
+        now_s = asyncio.get_running_loop().time()
+        for share, tree in loaded:
+            if tree.digest != share.history.tree.digest:
+                share.behind_s = {site: at or now_s for site, at in share.behind_s.items()}
+            share.history.advance(tree)
+        self._shares = {share.entry.prefix: share for share, _ in loaded}
+        self._changed.fire()
+
+    def findings(self) -> Iterator[Finding]:
+        """Yields the suspended prefixes, and for each other one the datacenters that lag."""
+        context = self._context
+        now_s = asyncio.get_running_loop().time()
+        for share in self._shares.values():
+            if share.problem:
+                yield share.problem
+                continue
+            entry = share.entry
+            known = self._datacenters()
+            is_branch = context.membership.roles.is_branch
+            sites = {name for name in known if entry.includes(name, is_branch=is_branch(name))}
+            sites = sites.union(entry.datacenters or ()) - {WILDCARD, context.datacenter}
+            lagging = [
+                name if name in known else f"{name} (no such datacenter)"
+                for name in sorted(sites)
+                if now_s - (share.behind_s.get(name, share.began_s) or now_s) >= LAG_S
+            ]
+            if lagging:
+                yield replication.KEYS_LAG.found(
+                    f"the shared keys under {go_quote(entry.prefix)} are not up to date in"
+                    f" {', '.join(lagging)}"
+                )
+
+
+def _tag(shares: list[_Share]) -> str:
+    """Returns a digest of all that a datacenter acts on. The index is left out, since others move it."""
+    parts = [
+        (row.record.prefix, row.record.id, row.record.version.term, row.record.version.digest)
+        for row in shares
+    ]
+    switches = [row.entry.overwrite_local_keys for row in shares]
+    return sha256(encode((parts, switches))).hexdigest()[: 2 * s.HASH_BYTES]
+
+
+def _changes(share: _Share, known: dict[str, s.KnownKeys], page: Page) -> s.ShareChanges:
+    if share.problem:
+        return s.ShareChanges(share.record, is_suspended=True)
+    changes = share.history.changes_for(known.get(share.entry.prefix, s.KnownKeys()), page)
+    return replace(changes, share=share.record, overwrites=share.entry.overwrite_local_keys)
+
+
+def _incomplete(entry: SharedKeysConfigEntry, primary: str) -> Finding:
+    return replication.KEYS_SUSPENDED.found(
+        f"sharing the keys under {go_quote(entry.prefix)} is suspended, because {primary} became the"
+        " primary without a complete copy of them. All copies stay as they are",
+        values={"name": entry.name},
+    )
+
+
+def _too_large(entry: SharedKeysConfigEntry) -> Finding:
+    return replication.KEYS_TOO_LARGE.found(
+        f"sharing the keys under {go_quote(entry.prefix)} is suspended, because they exceed"
+        f" {s.KEYS_MAX} keys or {s.BYTES_MAX >> 20} MiB. All copies stay as they are"
+    )

@@ -1,0 +1,144 @@
+"""What the writers of keys and of config entries must do for shared prefixes (ADR 86).
+
+`federation.shared_keys` transfers the keys, and `state.shared_keys` protects the copies.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.kv import sharing as s
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError
+from proconsul.state.errors import StateError
+from proconsul.state.shared_keys import written_prefixes
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+
+PART_BYTES = 512 << 10
+"""A part of a command ends with the row that exceeds this. It is the size of Consul's chunks."""
+
+
+class CopyCommand:
+    """Collects changes of records and copies, and commits them atomically, however large they are."""
+
+    def __init__(self) -> None:
+        self.prefixes: list[s.PrefixChange] = []
+        self.size = 0
+        """The number of keys that it changes."""
+        self.is_applied = False
+        self._parts: list[tuple[list[s.SharedRow], list[str]]] = [([], [])]
+        self._part_bytes = 0
+
+    def store(self, record: s.SharedPrefix, expected: list[int] | None = None) -> None:
+        """Writes a record. With `expected`, the whole command applies only at that `stamp_of` its prefix."""
+        encoded = s.SHARED_PREFIXES.encode(record)
+        self.prefixes.append(s.PrefixChange(record.prefix, encoded, expected))
+
+    def release(self, prefix: str) -> None:
+        """Deletes the record of a prefix, so that its keys are local ones."""
+        self.prefixes.append(s.PrefixChange(prefix))
+
+    def write(self, row: s.SharedRow) -> None:
+        """Writes a key of a copy."""
+        self._reserve(len(row.key) + len(row.raw_value))
+        self._parts[-1][0].append(row)
+
+    def delete(self, key: str) -> None:
+        """Deletes a key of a copy."""
+        self._reserve(len(key))
+        self._parts[-1][1].append(key)
+
+    def _reserve(self, size: int) -> None:
+        if self._part_bytes and self._part_bytes + size > PART_BYTES:
+            self._parts.append(([], []))
+            self._part_bytes = 0
+        self._part_bytes += size + 24
+        self.size += 1
+
+    async def commit(self, context: ServerContext) -> None:
+        """Proposes the parts, and sets `is_applied`. Raises Raft's errors and `StateError`."""
+        operation = context.rng.getrandbits(63)
+        for sequence, (rows, deleted) in enumerate(self._parts):
+            prefixes = None if sequence else self.prefixes
+            part = s.KeyCopyRequest(operation, sequence, len(self._parts), prefixes, rows, deleted)
+            self.is_applied = await context.apply(MessageType.KEY_COPY, part) is True
+
+
+def present_term(context: ServerContext) -> s.KeysVersion:
+    """Returns the version that names this datacenter as the primary of the present epoch."""
+    return s.KeysVersion(context.datacenter, context.membership.roles.latest.epoch)
+
+
+def refuse_copy(context: ServerContext, verb: str, key: str) -> None:
+    """Raises `PermissionDeniedError` for a write to a shared prefix, unless this is the primary."""
+    for record in written_prefixes(context.store.tables, verb, key):
+        if not context.config.identity.is_primary:
+            message = s.read_only_message(record.prefix, context.primary.datacenter)
+            raise PermissionDeniedError(message)
+
+
+def needs_fence(context: ServerContext, writes: Iterable[tuple[str, str]]) -> bool:
+    """Returns True if a promotion must wait for one of these (verb, key), because it changes originals."""
+    t = context.store.tables
+    return bool(t.shared_prefixes) and any(
+        record.is_original for verb, key in writes for record in written_prefixes(t, verb, key)
+    )
+
+
+@asynccontextmanager
+async def changing_share(
+    context: ServerContext, entry: SharedKeysConfigEntry
+) -> AsyncIterator[None]:
+    """Surrounds the write or the deletion of an entry in the primary. A deletion has no prefix.
+
+    A new prefix gets its record first, since an entry without one is suspended. Changing other fields of a
+    suspended entry therefore does not resume it. Raises `RequestError` and Raft's errors.
+    """
+    async with context.exclusively(s.SHARED_PREFIXES):
+        entries = _entries(context)
+        if entry.prefix:
+            _check_fit(entry, entries)
+            if all(entry.prefix != other.prefix for other in entries):
+                command = CopyCommand()
+                command.store(
+                    s.SharedPrefix(entry.prefix, uuid.uuid4().hex, True, present_term(context))
+                )
+                await command.commit(context)
+        try:
+            yield
+        except (StateError, RequestError):  # After other errors, the write may still be applied.
+            await _release_unnamed(context)
+            raise
+        await _release_unnamed(context)
+
+
+def _entries(context: ServerContext) -> list[SharedKeysConfigEntry]:
+    return context.store.config_entries.all_of_type(SharedKeysConfigEntry).value
+
+
+def _check_fit(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfigEntry]) -> None:
+    others = [other for other in stored if go_lower(other.name) != go_lower(entry.name)]
+    for other in others:
+        if s.overlaps(entry.prefix, other.prefix):
+            raise RequestError(
+                f"Prefix {go_quote(entry.prefix)} overlaps with {go_quote(other.prefix)} of"
+                f" {other.kind}/{other.name}: choose another prefix, or change that entry"
+            )
+    if len(others) >= s.SHARES_MAX:
+        raise RequestError(f"at most {s.SHARES_MAX} prefixes can be shared: combine some of them")
+
+
+async def _release_unnamed(context: ServerContext) -> None:
+    named = {entry.prefix for entry in _entries(context)}
+    command = CopyCommand()
+    for prefix, record in context.store.tables.shared_prefixes.items():
+        if record.is_original and prefix not in named:
+            command.release(prefix)
+    if command.prefixes:
+        await command.commit(context)
