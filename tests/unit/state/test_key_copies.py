@@ -119,6 +119,6 @@ def test_no_older_server_shares_a_state_with_a_copy() -> None:
 def test_a_copy_follows_a_promoted_primary_only_if_it_is_not_newer(
     start: dict[str, object], follows: bool
 ) -> None:
-    earlier = (replace(COPY.version, **start),)
+    earlier = [replace(COPY.version, **start)]
     promoted = replace(COPY, version=s.KeysVersion("cloud", epoch=2), earlier=earlier)
     assert promoted.continues(COPY, "ours") == follows

@@ -47,7 +47,7 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
     is_original: bool = False
     version: KeysVersion = KeysVersion()
     """What was copied. Of the originals, only the term is stored."""
-    earlier: tuple[KeysVersion, ...] = ()
+    earlier: list[KeysVersion] | None = None
     """The copies with which promoted datacenters began, the newest last."""
 
     def continues(self, copy: SharedPrefix, digest: str) -> bool:
@@ -59,7 +59,7 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
         return self.version.term == ours.term or any(
             start.digest == digest
             or (ours.generation, ours.index) < (start.generation, start.index)
-            for start in self.earlier
+            for start in self.earlier or ()
             if start.term == ours.term
         )
 

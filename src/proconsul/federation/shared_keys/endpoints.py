@@ -50,7 +50,7 @@ async def settle_records(context: ServerContext) -> None:
             elif not record.is_original or version.term != term.term:
                 tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
                 start = replace(version, digest=tree.digest)
-                earlier = (*record.earlier, start)[-EARLIER_MAX:]
+                earlier = [*(record.earlier or ()), start][-EARLIER_MAX:]
                 command.store(replace(record, is_original=True, version=term, earlier=earlier))
         if command.prefixes:
             await command.commit(context)

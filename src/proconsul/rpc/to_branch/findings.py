@@ -47,6 +47,7 @@ OWN_CAUSES = {
         health.UNCHECKED,
         machine.SERVICE_NOT_RESTORED,
         replication.FAILS,
+        replication.KEYS_CONFLICT,
         routes.CLOCK_SKEW,
         routes.DETOUR,
         routes.NO_LEADER,

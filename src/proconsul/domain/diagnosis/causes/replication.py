@@ -90,9 +90,9 @@ KEYS_CONFLICT = Cause(
     Severity.CRITICAL,
     "A datacenter gets no shared keys under a prefix, because they would replace its own keys.",
     investigate(
-        "save them with `proconsul kv export -datacenter {datacenter} {prefix}`, and import those that"
-        " all need in the primary. Then run `proconsul kv delete -recurse -datacenter {datacenter}"
-        " {prefix}`, or set OverwriteLocalKeys in the shared-keys entry"
+        "save them with `proconsul kv export -datacenter {datacenter} {prefix}`, and then run"
+        " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. OverwriteLocalKeys in the"
+        " shared-keys entry would replace such keys in all datacenters"
     ),
 )
 KEYS_DIVERGED = Cause(
@@ -101,7 +101,7 @@ KEYS_DIVERGED = Cause(
     Severity.CRITICAL,
     "A copy of shared keys is kept as it is, because it may be newer than that of a promoted primary.",
     investigate(
-        "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. To keep its keys,"
+        "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. To keep keys that you trust,"
         " `kv import` them in the primary. To give them up, delete the shared-keys entry, and write it"
         " again with OverwriteLocalKeys"
     ),
