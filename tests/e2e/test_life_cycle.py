@@ -257,6 +257,18 @@ def _check_no_token_goes_to_an_impostor(machine: Machine) -> None:
     assert "X-Consul-Token" not in stolen
 
 
+@pytest.mark.extended
+def test_a_boot_script_replaces_the_only_machine_of_a_site(machines: list[Machine]) -> None:
+    first, second, third, _ = machines
+    invite = "proconsul federation invite -replace m2 dc2"
+    until_seen(first, f"{invite} 2>&1", "services add api", HEAL_S)
+    power_off(second)
+    (line,) = re.findall(r"proconsul1_\S+", first.types(invite))
+    third.types(f"mkdir -p /root; echo {line} > /root/invitation")
+    assert "api is in the mesh" in third.types(f"({STEPS['boot_script']}) < /dev/null", SLOW_S)
+    _until_works(first, third)
+
+
 @pytest.mark.soak
 def test_the_call_also_outlasts_power_cuts_and_the_loss_of_the_only_server(
     machines: list[Machine],
