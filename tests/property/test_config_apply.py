@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections import Counter
 from pathlib import Path
@@ -15,15 +16,14 @@ from typing import Any
 import pytest
 
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.gitops.flows import CallFlow
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, inline_certificate
 from tests.support.gitops.desk import Desk, PrimaryInMemory, State, lose_response
 from tests.support.gitops.oracle import Calls, allowed_calls, leaks
-from tests.support.gitops.states import EntryGenerator
+from tests.support.gitops.states import CALLERS, SERVICES, EntryGenerator
 
-ROUNDS = 6
-QUICK = 2
-SLOW = 24
+ROUNDS = 5
 SEARCHED_CHANGES_MAX = 5
 FURTHER = int(os.environ.get("STATES", "0"))
 _Write = tuple[tuple[str, str], Json | None]
@@ -39,8 +39,8 @@ def pairs(tmp_path_factory: pytest.TempPathFactory) -> list[Json]:
 def contents(value: Any) -> Any:
     """Leaves out what servers and `apply` add. Null equals an empty list."""
     if isinstance(value, dict):
-        added = ("CreateIndex", "ModifyIndex", "Meta")
-        return {key: contents(item) for key, item in value.items() if key not in added}
+        added = re.compile("CreateIndex|ModifyIndex|Meta|Legacy.*")
+        return {key: contents(item) for key, item in value.items() if not added.fullmatch(str(key))}
     return (list(map(contents, value)) or None) if isinstance(value, list) else value
 
 
@@ -54,9 +54,9 @@ class History:
     def __init__(self, seed: int, desk: Desk, pairs: list[Json]) -> None:
         self.random = Random(seed)
         self.policy = ("allow", "deny")[seed % 2]
+        self.is_migrated = seed % 4 > 1
         self.generator = EntryGenerator(self.random, pairs)
         self.desk = desk
-        desk.primary = PrimaryInMemory(self.policy)
         self.files: State = {}
         self.log: list[_Write] = []
         """Writes that lead to the primary's present state."""
@@ -67,13 +67,36 @@ class History:
 
     async def replayed(self, log: list[_Write]) -> PrimaryInMemory:
         server = PrimaryInMemory(self.policy)
+        if self.is_migrated:
+            await server.follow_consul_1_16()
         for write in log:
             assert await perform(server, *write)
         return server
 
+    async def play(self, rounds: int) -> None:
+        """Begins with an export of intentions from `intention create`, which have a form of their own."""
+        primary = self.desk.primary = await self.replayed([])
+        for name in (*SERVICES, "*"):
+            source = {
+                "Name": self.random.choice((*CALLERS, "*")),
+                "Action": self.random.choice(("allow", "deny")),
+            }
+            row = {
+                "SourceName": source["Name"],
+                "DestinationName": name,
+                "Action": source["Action"],
+            }
+            assert (await primary.send("POST", "/v1/connect/intentions", row)).status == 200
+            key = "service-intentions", name
+            self.files[key] = {"Kind": key[0], "Name": name, "Sources": [source]}
+        self.log = list(self.files.items())
+        await self.check_export()
+        for _ in range(rounds):
+            await self.play_round()
+
     async def invent(self) -> tuple[list[_Write], State, State]:
         """Returns the writes, the files and the stored form of a similar or an unrelated state."""
-        is_similar = self.log and self.random.random() < 0.7
+        is_similar = len(self.files) > len(SERVICES) + 1 and self.random.random() < 0.7
         log = list(self.log) if is_similar else []
         files = dict(self.files) if is_similar else {}
         author = await self.replayed(log)
@@ -92,11 +115,11 @@ class History:
         log, files, goal = await self.invent()
         desk.hold(files.values())
         states = [desk.primary.state()]
-        is_interrupted = self.random.random() < 0.6
+        loss = self.random.choice((0, 0.2, 1))
 
         def after_write() -> None:
             states.append(desk.primary.state())
-            if is_interrupted:
+            if self.random.random() < loss:
                 lose_response()
 
         desk.primary.after_write = after_write
@@ -109,7 +132,8 @@ class History:
         assert contents(states[-1]) == contents(goal)
         ends = self.allowed(states[0]), self.allowed(states[-1])
         for state in states[1:-1]:
-            assert not leaks(self.allowed(state), *ends)
+            leaked = leaks(self.allowed(state), *ends)
+            assert not leaked, f"both ends deny {leaked[:5]}"
         self.outcomes.update(applied=1, writes=len(states) - 1)
         self.log = log
         self.files = files
@@ -157,21 +181,34 @@ class History:
         assert desk.primary.context.index == index
 
 
+@pytest.mark.deadline(280)
 @pytest.mark.parametrize(
-    "seed",
+    ("seed", "rounds"),
     [
-        *range(QUICK),
-        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(QUICK, SLOW + FURTHER)),
+        (0, 2),
+        *(pytest.param(seed, ROUNDS, marks=pytest.mark.slow) for seed in range(1, 9)),
+        *(
+            pytest.param(seed, ROUNDS, marks=pytest.mark.extended)
+            for seed in range(9, 60 + FURTHER)
+        ),
     ],
 )
 async def test_no_state_on_the_way_allows_a_call_that_both_ends_deny(
-    seed: int, pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    seed: int, rounds: int, pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     history = History(seed, Desk(tmp_path, monkeypatch), pairs)
-    for _ in range(ROUNDS):
-        await history.play_round()
-    print(dict(history.outcomes))
+    await history.play(rounds)
     assert history.outcomes["applied"]
+
+
+@pytest.mark.slow
+async def test_the_model_notices_an_order_that_is_merely_valid(
+    pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for check in ("leak", "outage"):
+        monkeypatch.setattr(CallFlow, check, lambda *_: None)
+    with pytest.raises(AssertionError, match="both ends deny"):
+        await History(0, Desk(tmp_path, monkeypatch), pairs).play(4 * ROUNDS)
 
 
 def test_the_generator_has_every_kind_that_users_write() -> None:

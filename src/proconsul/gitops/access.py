@@ -57,6 +57,7 @@ class AccessRules:
         self._default_policies = default_policies
         self._terminating = [name for kind, name in entries if kind == kinds.TERMINATING_GATEWAY]
         self._providers = {entry.name: entry for entry in self.all(kinds.JWT_PROVIDER)}
+        self._keys = {name: _keys_of(entry) for name, entry in self._providers.items()}
         self._settings: dict[str, ServiceConfigResponse] = {}
         self._sources: dict[tuple[object, ...], BySource] = {}
 
@@ -80,7 +81,8 @@ class AccessRules:
         if gateway := call.choose(("gateway", service), ["", *self._terminating]):
             entry = self.find(kinds.TERMINATING_GATEWAY, gateway)
             linked = {go_lower(row.name) for row in entry.services or ()} if entry else set()
-            return not linked.isdisjoint((go_lower(service), kinds.WILDCARD))
+            is_linked = not linked.isdisjoint((go_lower(service), kinds.WILDCARD))
+            return is_linked and self._has_address(service, call)
         return self.passes_guards(service, CONNECT_PROXY, call, is_http=is_http)
 
     def admits_outsider(self, service: str, call: SymbolicCall) -> bool:
@@ -116,11 +118,11 @@ class AccessRules:
             return False
         claims = [(row.path, row.value) for row in wanted.verify_claims or ()]
         claims += [(["iss"], provider.issuer)] if provider.issuer else []
+        audiences = provider.audiences
         return (
-            any(call.equals(("key", name), key) for key in _keys_of(provider))
+            any(call.equals(("key", name), key) for key in self._keys[name])
             and all(call.equals(repr((name, path)), value) for path, value in claims)
-            and any(call.holds("aud", name, each) for each in provider.audiences or ())
-            >= bool(provider.audiences)
+            and (not audiences or any(call.holds("aud", name, each) for each in audiences))
             and call.holds("token", name, provider.locations, provider.clock_skew_seconds)
         )
 
@@ -132,6 +134,14 @@ class AccessRules:
     def _is_http(self, service: str) -> bool:
         protocol = (self._settings_of(service).proxy_config or {}).get("protocol")
         return go_lower(str(protocol)) in HTTP_PROTOCOLS
+
+    def _has_address(self, service: str, call: SymbolicCall) -> bool:
+        """Returns True if the call is for the addresses behind a terminating gateway."""
+        defaults = self.find(kinds.SERVICE_DEFAULTS, service)
+        if not (destination := defaults and defaults.destination):
+            return call.equals(("address", service), "in the catalog")
+        addresses = ((host, destination.port) for host in destination.addresses or ())
+        return any(call.equals(("address", service), address) for address in addresses)
 
     def _is_exported(self, service: str, peer: str) -> bool:
         entry = self.find(kinds.EXPORTED_SERVICES, EXPORTS_NAME)

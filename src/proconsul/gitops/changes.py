@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.edge.issued import is_issued
 from proconsul.gitops.documents import EntryVersion
 from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.publishing.changes import AUTHOR
 
 APPLIED = "proconsul-applied"
 """The key of the note. Its value is the owner and the digest, with a space between them."""
@@ -47,9 +48,12 @@ class Ownership:
         if owner := _applied(stored)[0]:
             return "" if owner == self.owner else f"-owner {owner}"
         author = (entry.meta or {}).get("managed-by", "")
+        if isinstance(entry, kinds.ServiceIntentionsConfigEntry):
+            authors = {source.description for source in entry.sources or ()}
+            author = AUTHOR if authors == {AUTHOR} else author
         if author == "proconsul":
             return "proconsul services add"
-        return author if author.startswith("proconsul ") else ""
+        return author if author == AUTHOR else ""
 
     def manages(self, stored: EntryVersion) -> bool:
         """Returns True if the directory has written the entry, or has got it from an export."""

@@ -139,6 +139,8 @@ def _redact(value: Any, name: str = "") -> Any:
         return value
     if name == "JWKS" and LocalJWKS(value).has_secret_key():
         return HIDDEN
+    if name == "PrivateKey" and _PRIVATE_KEY.search(value):  # Servers hide the whole field, too.
+        return HIDDEN
     return _PRIVATE_KEY.sub(HIDDEN, value)
 
 

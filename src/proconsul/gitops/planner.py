@@ -105,11 +105,11 @@ def _refuse_invalid(problems: Sequence[str]) -> None:
 
 
 def carry_out(
-    plan: ApplyPlan, primary: PrimaryEntries, report: Callable[[PlannedChange], None]
+    plan: ApplyPlan, primary: PrimaryEntries, report: Callable[[PlannedChange, str | None], None]
 ) -> None:
     """Writes a plan, after the leader has checked all of its changes. Raises `CommandError`.
 
-    Every state on the way is safe, so an interruption needs no cleanup.
+    `report` gets each change that was made, and its warning. An interruption needs no cleanup.
     """
     expected = dict(plan.stored)
     if len(plan.changes) > 1:
@@ -120,8 +120,7 @@ def carry_out(
         primary.require_all_unchanged(expected)
     for change in plan.changes:
         primary.require_unchanged(plan.order.premises.get(change.key, ()), expected)
-        report(change)
-        primary.write(change)
+        report(change, primary.write(change))
         if change.wanted:
             expected[change.key] = change.wanted
         else:

@@ -40,7 +40,7 @@ class PrimaryEntries:
     """The entries of the datacenter that `client` addresses."""
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self.client = client
 
     def read_all(self) -> Versions:
         """Returns every entry that users can write. A token that sees only a part is refused."""
@@ -49,11 +49,9 @@ class PrimaryEntries:
 
     def _list(self, kind: str) -> list[View]:
         try:
-            response = self._client.send(calls.config.list(kind, consistent=True))
-            if self._client.settings.token in (None, "", ANONYMOUS_SECRET):
-                self._client.config.get(
-                    kind, _ANY_NAME
-                )  # Servers tell no anonymous caller of gaps.
+            response = self.client.send(calls.config.list(kind, consistent=True))
+            if self.client.settings.token in (None, "", ANONYMOUS_SECRET):
+                self.client.config.get(kind, _ANY_NAME)  # Servers tell no anonymous caller of gaps.
         except UnknownKindError:
             if kind != kinds.SERVICE_INTENTIONS:
                 return []
@@ -71,7 +69,7 @@ class PrimaryEntries:
 
     def default_policies(self) -> tuple[bool, ...]:
         """Returns True if calls pass without an intention, or False, or both if intentions hide that."""
-        intention = self._client.intention
+        intention = self.client.intention
         # An intention for all services covers only the default namespace, unless it names all.
         if all(row.destination_namespace != kinds.WILDCARD for row in intention.list()):
             with suppress(ApiError):
@@ -82,7 +80,7 @@ class PrimaryEntries:
     def rehearse(self, change: PlannedChange, *, fits_now: bool) -> None:
         """Lets the leader check a change, without effect. Unless it `fits_now`, only permissions count."""
         try:
-            self._client.config.put(change.body(), cas=_NO_INDEX)
+            self.client.config.put(change.body(), cas=_NO_INDEX)
         except ApiError as error:
             if isinstance(error, PermissionDeniedError) or (fits_now and change.wanted):
                 raise CommandError(f"The primary refuses to {change.action}: {error}") from None
@@ -98,10 +96,14 @@ class PrimaryEntries:
         for key in sorted(keys):
             self._read_unchanged(key, expected.get(key))
 
-    def write(self, change: PlannedChange) -> None:
-        """Makes a change with check-and-set. A new status or a renewed certificate is no conflict."""
+    def write(self, change: PlannedChange) -> str | None:
+        """Makes a change with check-and-set, and returns the agent's warning if it has one.
+
+        A new status or a renewed certificate is no conflict.
+        """
+        warning = None
         stored = change.stored
-        config = self._client.config
+        config = self.client.config
         for _ in range(_ATTEMPTS):
             index = stored.entry.modify_index if stored else 0
             with error_prefix(f"Cannot {change.action}"):
@@ -110,16 +112,18 @@ class PrimaryEntries:
                     is_done = config.delete_with_cas(entry.KIND, entry.name, index)
                 else:
                     body = PlannedChange(change.wanted, stored, change.mark).body()
-                    is_done = config.put(body, cas=index)
+                    response = self.client.send(calls.config.put(body, cas=index))
+                    is_done = response.result()
+                    warning = response.headers.get("x-proconsul-warning")
             if is_done:
-                return
+                return warning
             stored = self._read_unchanged(change.key, change.stored)
         raise CommandError(
             f"Cannot {change.action}: its index does not match. Run the command on a server of the primary"
         )
 
     def _read_unchanged(self, key: EntryKey, expected: EntryVersion | None) -> EntryVersion | None:
-        body = self._client.config.get(*key, consistent=True)
+        body = self.client.config.get(*key, consistent=True)
         found = _decode(body) if body else None
         _require_same(key, found, expected)
         return found

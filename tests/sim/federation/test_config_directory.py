@@ -50,6 +50,8 @@ def test_a_token_that_sees_or_writes_only_a_part_changes_nothing(federation: Fed
     result = federation["t1"].try_run(f"config apply {folder}")
     assert "outside of a branch" in result.output
     assert not s1.get("/v1/config/service-defaults")
+    _add(folder, {"Kind": "ingress-gateway", "Name": "in"})
+    assert "do not get this entry" in s1.run(f"config apply {folder}")
 
 
 @pytest.mark.slow

@@ -20,6 +20,8 @@ from proconsul.client.transport.sync import SyncTransport
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
+from proconsul.domain.mesh.virtual_ips import ENABLED
 from proconsul.net.http import Request
 from tests.support.configs import changed
 from tests.support.http_in_memory import HttpInMemory
@@ -41,6 +43,13 @@ class PrimaryInMemory:
             refusal_among_ours=lambda *_: None, refusal_in_federation=lambda *_: None
         )
         self.after_write: Callable[[], object] = lambda: None
+
+    async def follow_consul_1_16(self) -> None:
+        """Turns on the rules under which the state machine itself checks intentions."""
+        await self.context.set_flags((ENABLED,))
+        await self.context.set_metadata(FORMAT_KEY, FORMAT_ENTRIES)
+        assert self.context.store.tables.intentions_migrated
+        assert self.context.store.tables.rules.validates_mesh_settings
 
     def state(self) -> State:
         """Returns all entries as the API shows them."""
@@ -85,7 +94,7 @@ class Desk:
         self.root.mkdir()
         self.primary = PrimaryInMemory()
         monkeypatch.setattr(SyncTransport, "exchange", lambda _, call: self.primary.exchange(call))
-        monkeypatch.setattr(config_directory, "in_primary", lambda client: client)
+        monkeypatch.setattr(config_directory, "_in_primary", lambda client: client)
 
     def hold(self, entries: Iterable[Json]) -> None:
         """Replaces the files, but not the record of an export."""
@@ -110,7 +119,7 @@ class Desk:
         """Applies exactly these entries, and returns the writes."""
         self.hold(entries)
         lines = (await self.run(f"apply -prune {flags}")).output.splitlines()
-        return [line.removeprefix("==> ") for line in lines[:-1]]
+        return [line.removeprefix("==> ") for line in lines[:-1] if line.startswith(("=", "W"))]
 
     async def call(self, use: Callable[[Client], Any]) -> Any:
         return await run_blocking(lambda: use(Client("127.0.0.1:1")))

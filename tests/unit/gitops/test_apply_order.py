@@ -166,3 +166,18 @@ async def test_rules_that_are_too_varied_to_compare_are_refused(
     monkeypatch.setattr(calls, "CALLS_MAX", 1)
     desk.hold([intentions("*", a="deny"), intentions("db", b="deny")])
     assert "too varied" in await desk.refused("apply")
+
+
+async def test_a_new_address_behind_a_gateway_is_not_open_to_the_former_caller(desk: Desk) -> None:
+    def state(caller: str, *addresses: str) -> list[Json]:
+        destination = {"Addresses": addresses, "Port": 443}
+        return [
+            entry("terminating-gateway", "out", Services=[{"Name": "db"}]),
+            entry("service-defaults", "db", Destination=destination),
+            intentions("db", **{caller: "allow"}),
+        ]
+
+    await desk.order(*state("a", "a.test"))
+    assert (await desk.order(*state("b", "a.test", "b.test")))[
+        0
+    ] == "Change the service-intentions db"

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.edge.issued import issued_entry
 from proconsul.gitops.documents import EntryVersion
-from proconsul.publishing.changes import MARK
+from proconsul.publishing.changes import AUTHOR, MARK
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, gateway, http_route, inline_certificate, protocol
 from tests.support.filled_structs import filled
@@ -171,7 +171,8 @@ async def test_an_intention_that_was_added_by_hand_is_not_undone_without_force(
     desk.hold([protocol("web"), *[entry] * has_file])
     assert "db has changed since it was exported or applied" in await desk.refused("apply -prune")
     assert "needs -force" in (await desk.run("diff -prune", 1)).output
-    await desk.run("apply -prune -force")
+    output = (await desk.run("apply -prune -force")).output
+    assert ("intention disconnect '*' db" in output) != has_file
     assert "thief" not in str(desk.primary.state())
 
 
@@ -217,13 +218,16 @@ async def test_what_servers_and_other_commands_note_is_no_change(
     desk: Desk, certificate: Json
 ) -> None:
     mesh = {"Kind": "mesh", "Meta": {"proconsul-disconnect-1": '["","a","b"]'}}
-    for entry in (ORDER, mesh, gateway(), http_route("r") | {"Meta": MARK}):
+    source = {"Name": "edge", "Action": "allow", "Description": AUTHOR}
+    published = {"Kind": "service-intentions", "Name": "web", "Sources": [source]}
+    for entry in (ORDER, mesh, published, gateway(), http_route("r") | {"Meta": MARK}):
         await desk.primary.write(entry)
     order = desk.primary.context.store.config_entries.find(ORDER["Kind"], "a")
     commit(desk, issued_entry(order, certificate["Certificate"], certificate["PrivateKey"]))
     commit(desk, from_map({"Kind": "bound-api-gateway", "Name": "edge"}))
     assert (
-        "managed by proconsul services publish: http-route r" in (await desk.run("export")).output
+        "managed by proconsul services publish: service-intentions web, http-route r"
+        in (await desk.run("export")).output
     )
     assert set(files(desk)) == {
         "acme-certificate/a.json",

@@ -8,7 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out, out_result
+from proconsul.cli.mesh.config_entries import warn_of_open_paths
+from proconsul.cli.mesh.disconnect import losing_sources, note_spared_pairs
 from proconsul.cli.mesh.primary import in_primary
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
@@ -119,6 +122,7 @@ def apply(parsed: Parsed) -> None:
     if changes and not (directory.versions or parsed["yes"]):
         _confirm_emptying(directory.root, len(changes))
     carry_out(plan, primary, _announce)
+    _advise(primary.client, plan.changes)
     summary = f"==> Changes applied: {len(changes)}" if changes else "==> Nothing to change"
     out_result(parsed, _document(plan), summary)
 
@@ -134,7 +138,7 @@ def _read(
     if not re.fullmatch(r"[\w.-]{1,64}", parsed["owner"]):
         raise CommandError("-owner must have 1 to 64 letters, digits, dots, dashes or underscores")
     root = Path(parsed.args[0])
-    primary = PrimaryEntries(in_primary(connect(parsed)))
+    primary = PrimaryEntries(_in_primary(connect(parsed)))
     stored = primary.read_all()
     if creates:
         with file_errors("Cannot create the directory", str(root)):
@@ -143,6 +147,14 @@ def _read(
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
     return directory, primary, stored
+
+
+def _in_primary(client: Client) -> Client:
+    """The servers know the primary even if the agent does not. Only those of proconsul say so."""
+    try:
+        return client.using(datacenter=client.federation.primary().primary)
+    except ApiError:
+        return in_primary(client)
 
 
 def _compare(
@@ -188,8 +200,26 @@ def _confirm_emptying(root: Path, count: int) -> None:
     raise CommandError(f"{effect}. If you want that, add -yes")
 
 
-def _announce(change: PlannedChange) -> None:
+def _announce(change: PlannedChange, warning: str | None = None) -> None:
     out(f"==> {change.verb.capitalize()} the {change.subject.title}")
+    if warning:
+        err(f"Warning: {warning}")
+
+
+def _advise(client: Client, changes: list[PlannedChange]) -> None:
+    """Prints what `config write` would, for all changes together."""
+    pairs = []
+    routes = []
+    for change in changes:
+        entry = change.subject.entry
+        if entry.KIND == "service-intentions":
+            old, new = (side.public if side else {} for side in (change.stored, change.wanted))
+            pairs += [(source, entry.name) for source in losing_sources(old, new)]
+        elif entry.KIND in ("http-route", "route-policy"):
+            routes.append(entry.name)
+    note_spared_pairs(pairs)
+    if routes:
+        warn_of_open_paths(client, routes)
 
 
 def _document(plan: ApplyPlan) -> dict[str, Any]:

@@ -70,16 +70,17 @@ def write(parsed: Parsed) -> None:
         err(f"Warning: {printable(warning)}")
     note_spared(restricted, entry.name)
     if entry.kind in ("http-route", "route-policy"):
-        _warn_of_open_paths(client, entry.name)
+        warn_of_open_paths(client, [entry.name])
 
 
-def _warn_of_open_paths(client: Client, route: str) -> None:
+def warn_of_open_paths(client: Client, routes: list[str]) -> None:
+    """Warns if one of these routes leaves a part of a protected path open, or has such a part."""
     from proconsul.publishing.changes import StoredEntries
     from proconsul.publishing.side_effects import open_path_warnings
 
     # The write itself has succeeded, and `status` has the same warning.
     with suppress(CommandError, ProconsulError):
-        for warning in open_path_warnings(StoredEntries(in_primary(client)), [route]):
+        for warning in open_path_warnings(StoredEntries(in_primary(client)), routes):
             err(f"Warning: {printable(warning)}")
 
 

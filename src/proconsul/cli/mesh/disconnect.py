@@ -30,15 +30,20 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
 
 def note_spared(sources: list[str], destination: str) -> None:
     """Tells the user how to close what a restriction of these sources leaves open, if there are any."""
-    if not sources:
+    note_spared_pairs([(source, destination) for source in sources])
+
+
+def note_spared_pairs(pairs: list[tuple[str, str]]) -> None:
+    """Prints that note once for several pairs of a source and a destination."""
+    if not pairs:
         return
     err(
         "Note: Open connections stay if Envoy cannot tell them from allowed ones. That is so if a wildcard\n"
         "or the default policy has admitted them, if the caller keeps some permissions, or if it has no\n"
         "proxy of proconsul. To close them, together with those allowed ones:"
     )
-    for source in sources:
-        err(f"  proconsul intention disconnect {shlex.join((source, destination))}")
+    for pair in pairs:
+        err(f"  proconsul intention disconnect {shlex.join(pair)}")
 
 
 def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
@@ -49,8 +54,13 @@ def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
     stored = None
     with suppress(CommandError):  # the write reports its own errors
         stored = client.config.get(entry.kind, entry.name)
-    before = _rules(ServiceIntentionsConfigEntry.from_raw(stored or {}))
-    after = _rules(entry)
+    return losing_sources(stored or {}, document)
+
+
+def losing_sources(stored: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
+    """Returns the sources that may lose access between two versions of a `service-intentions` entry."""
+    before = _rules(ServiceIntentionsConfigEntry.from_raw(stored))
+    after = _rules(ServiceIntentionsConfigEntry.from_raw(wanted))
     changed = [name for name in before | after if before.get(name) != after.get(name)]
     return [name for name in changed if before.get(name) != "deny" and after.get(name) != "allow"]
 
