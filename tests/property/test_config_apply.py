@@ -143,7 +143,7 @@ class History:
         if "would be invalid" in output:  # Servers accept some writes that break other entries.
             self.outcomes["invalid"] += 1
             return
-        assert "no order of these changes is safe:\n  To " in output
+        assert "no order of these changes is safe:\n  To " in output, output
         self.outcomes["refused"] += 1
         old = self.desk.primary.state()
         pending = {key for key in old | goal if contents(old.get(key)) != contents(goal.get(key))}
