@@ -212,4 +212,4 @@ async def test_the_model_notices_an_order_that_is_merely_valid(
 
 
 def test_the_generator_has_every_kind_that_users_write() -> None:
-    assert set(EntryGenerator(Random(0), []).makers) >= {*kinds.ENTRY_TYPES} - {"bound-api-gateway"}
+    assert set(EntryGenerator(Random(0), []).makers) == {*kinds.ENTRY_TYPES} - {"bound-api-gateway"}

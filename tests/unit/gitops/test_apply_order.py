@@ -181,3 +181,11 @@ async def test_a_new_address_behind_a_gateway_is_not_open_to_the_former_caller(d
     assert (await desk.order(*state("b", "a.test", "b.test")))[
         0
     ] == "Change the service-intentions db"
+
+
+async def test_a_shared_prefix_is_given_up_before_another_entry_takes_it(desk: Desk) -> None:
+    await desk.order(entry("shared-keys", "old", Prefix="prices/", AllBranches=True))
+    assert await desk.order(entry("shared-keys", "new", Prefix="prices/a/", AllBranches=True)) == [
+        "Delete the shared-keys old",
+        "Create the shared-keys new",
+    ]

@@ -29,6 +29,7 @@ from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.config_entries.acme import require_one_account
 from proconsul.mesh.config_entries.intentions import require_kind
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import check_prefix
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
@@ -73,6 +74,8 @@ def check_among_others(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if other entries forbid this one. `config apply` orders its writes by it, too."""
     refuse(permissive_problem(store.tables, entry))
     require_one_account(store, entry)
+    if isinstance(entry, c.SharedKeysConfigEntry):
+        check_prefix(entry, store.config_entries.all_of_type(c.SharedKeysConfigEntry).value)
 
 
 def check_ingress_policy(store: Store, entry: c.ConfigEntry) -> None:

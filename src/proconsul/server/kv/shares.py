@@ -103,7 +103,7 @@ async def changing_share(
     async with context.exclusively(s.SHARED_PREFIXES):
         entries = _entries(context)
         if entry.prefix:
-            _check_fit(entry, entries)
+            check_prefix(entry, entries)
             if all(entry.prefix != other.prefix for other in entries):
                 command = CopyCommand()
                 command.store(
@@ -122,7 +122,8 @@ def _entries(context: ServerContext) -> list[SharedKeysConfigEntry]:
     return context.store.config_entries.all_of_type(SharedKeysConfigEntry).value
 
 
-def _check_fit(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfigEntry]) -> None:
+def check_prefix(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfigEntry]) -> None:
+    """Raises `RequestError` if the entry overlaps with another one, or is one too many."""
     others = [other for other in stored if go_lower(other.name) != go_lower(entry.name)]
     for other in others:
         if s.overlaps(entry.prefix, other.prefix):
