@@ -39,14 +39,14 @@ def measure() -> Iterator[Figure]:
             f"All RPCs of a site after one key has changed, with {situation}",
             f"at most {size / 1000:.1f} kB",
             "Under 5 kB",
-            size < 5000,
+            met=size < 5000,
         )
-        own, total = costs.idle(int(os.environ.get("IDLE_S", IDLE_S)))
+        own, total = costs.idle(IDLE_S)
         yield _figure(
             f"The servers of an idle site, with {situation}",
             f"at most {total / 1000:.2f} kB/s, of which the keys take {own:.1f} B/s",
             "Under 1.8 kB/s as without keys, of which the keys take under 4 B/s (0.01 GB a month)",
-            total < 1800 and own < 4,
+            met=total < 1800 and own < 4,
         )
         size = costs.return_after_restart()
         yield _figure(
@@ -56,9 +56,9 @@ def measure() -> Iterator[Figure]:
         assert not federation.journal.crashes, federation.journal.crashes[0]
 
 
-def _figure(work: str, result: str, *goal: str | bool) -> Figure:
-    _report(f"{work}: {result}")
-    return Figure(work, result, *goal)  # type: ignore[arg-type]  # a goal, and whether it is met
+def _figure(work: str, measured: str, goal: str = "", *, met: bool | None = None) -> Figure:
+    _report(f"{work}: {measured}")
+    return Figure(work, measured, goal, met)
 
 
 def _report(progress: str) -> None:

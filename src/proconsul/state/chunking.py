@@ -13,10 +13,9 @@ from proconsul import proto
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.kv.sharing import KeyCopyRequest
+from proconsul.domain.log.messages import CHUNKS_MAX
 from proconsul.state.errors import FsmError
 from proconsul.util.errors import WireError
-
-_CHUNKS_MAX = 4096
 
 
 class _Chunk(GoStruct, frozen=True, gc=False):
@@ -59,7 +58,7 @@ class ChunkAssembler:
     def _collect(
         self, data: bytes, op: int, sequence: int, count: int, term: int
     ) -> list[bytes] | None:
-        if not 0 < count <= _CHUNKS_MAX or sequence >= count:
+        if not 0 < count <= CHUNKS_MAX or sequence >= count:
             raise FsmError(f"invalid chunk {sequence} of {count}")
         if term > self._term:
             self._ops.clear()
@@ -100,7 +99,7 @@ class ChunkAssembler:
         state = decode_large(body, ChunkState)
         self._ops.clear()
         for op, chunks in (state.chunk_map or {}).items():
-            if len(chunks) > _CHUNKS_MAX:
+            if len(chunks) > CHUNKS_MAX:
                 raise FsmError(f"{len(chunks)} chunks in a snapshot's operation")
             self._ops[op] = [bytes_of(chunk.raw_data) if chunk else None for chunk in chunks]
             self._term = max([self._term, *(chunk.term for chunk in chunks if chunk)])

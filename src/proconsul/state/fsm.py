@@ -98,7 +98,7 @@ class Fsm:
         try:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
             body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
-            request = decode_command(number, body) if number in _DECODED else body
+            request: Any = decode_command(number, body) if number in _DECODED else body
             if number == MessageType.KEY_COPY:
                 if (parts := self._chunker.add_part(body, request, term)) is None:
                     return None

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from proconsul.compat.releases import BASELINE
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.kv import sharing
 from proconsul.domain.kv.sharing import KeyChangesRequest, KnownKeys
 from proconsul.rpc import methods
+from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
 from tests.support.simulation.branch_attacker import BranchAttacker
 from tests.support.simulation.federation import Federation
@@ -188,13 +193,24 @@ def test_status_names_a_site_that_lags_and_it_catches_up_without_tombstones(
     s1 = federation["s1"]
     t1 = federation["t1"]
     share_prices(federation, "t1")
-    federation.sleep(15)
-    assert not findings_at(s1)
+
+    def write_constantly() -> None:
+        for number in range(400):
+            write(s1, {"prices/busy": str(number)})
+            federation.sleep(0.04)
+        write(s1, {"prices/busy": None})
+
+    def expect_no_lag() -> None:
+        federation.sleep(13)
+        assert not findings_at(s1)
+
+    federation.network.kernel.run_concurrently(write_constantly, expect_no_lag)
+    await_keys(t1, PRICES)
     federation.cut_link("dc1", "dc2")
     write(s1, {"prices/apple": None, "prices/plum": "1"})
     federation.sleep(15)
-    assert findings_at(s1)["dc1", "keys-lag"].endswith("not up to date in dc2")
-    assert "not up to date in dc2" in s1.status().output
+    assert findings_at(s1)["dc1", "keys-lag"].endswith("to be up to date in dc2")
+    assert "to be up to date in dc2" in " ".join(s1.status().output.split())
     t1.restart()
     s1.restart()
     await_keys(t1, PRICES)
@@ -359,7 +375,7 @@ def _rows(machine: Machine) -> Any:
         return None
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_cost_follows_the_change(federation: Federation) -> None:
     spokes = ["dc2", "dc3"]
     with WanMeter(federation.network).installed() as meter:
@@ -370,3 +386,53 @@ def test_the_cost_follows_the_change(federation: Federation) -> None:
         assert 500 < costs.one_change() < 5000
         assert 0 < costs.idle(640)[0] < 4
         assert costs.return_after_restart() < 20_000
+
+
+@starts_from(hub_and_branch)
+def test_a_prefix_beyond_the_limit_is_suspended_until_it_shrinks(federation: Federation) -> None:
+    s1 = federation["s1"]
+    share_prices(federation, "t1")
+    with mock.patch.object(sharing, "KEYS_MAX", 2):
+        write(s1, {"prices/a": "1", "prices/b": "1", "prices/pear": None})
+        federation.sleep(1)
+        assert [*findings_at(s1)] == [("dc1", "keys-too-large")]
+        assert keys_at(federation["t1"]) == PRICES
+        write(s1, {"prices/b": None})
+        await_keys(federation["t1"], {"prices/a": "1", "prices/apple": "3"}, 2)
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> None:
+    t1 = federation["t1"]
+    with mock.patch.object(Primary, "_capabilities", return_value=BASELINE.capabilities.to_tag()):
+        t1.restart()
+        federation.until(t1.is_ready)
+        share_prices(federation)
+        federation.sleep(15)
+        assert [*findings_at(federation["s1"])] == [("dc1", "keys-lag")]
+        assert not keys_at(t1)
+    t1.restart()
+    await_keys(t1, PRICES)
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_a_site_that_returns_to_a_downgraded_primary_keeps_local_keys(
+    federation: Federation,
+) -> None:
+    t1 = federation["t1"]
+    share_prices(federation, "t1")
+    t1.power_off()
+    end_sharing(federation["s1"])
+    read = Primary.read
+
+    async def read_without_the_method(primary: Primary, method: Any, request: Any) -> Any:
+        if method is methods.KVS_SHARED_CHANGES:
+            raise UnknownMethodError(f"method {method.name}")
+        return await read(primary, method, request)
+
+    with mock.patch.object(Primary, "read", read_without_the_method):
+        t1.power_on()
+        federation.until(lambda: not is_read_only(t1))
+    assert keys_at(t1) == PRICES

@@ -27,7 +27,7 @@ from proconsul.domain.kv.sharing import KeyCopyRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
 from proconsul.domain.log.loose_fields import check_loose_fields
-from proconsul.domain.log.messages import PEERING_COMMANDS, MessageType
+from proconsul.domain.log.messages import CHUNKS_MAX, PEERING_COMMANDS, MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
@@ -123,6 +123,8 @@ def check_command(type_: MessageType, body: bytes, peer: str = "") -> None:
                 raise WireError(f"Kind must be {kind}")
     else:
         request = decode_command(type_, body)
+    if request_type is KeyCopyRequest and not request.sequence < request.count <= CHUNKS_MAX:
+        raise WireError(f"the shared keys need over {CHUNKS_MAX} entries: share fewer of them")
     if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
         return  # Most writes end here, since the value is their only untyped field.
     for struct in request if isinstance(request, list) else (request,):

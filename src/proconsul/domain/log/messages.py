@@ -9,6 +9,8 @@ from proconsul.domain.base import encode
 
 IGNORE_UNKNOWN_TYPE_FLAG = 128
 """Set on types that servers may skip if they do not know them."""
+CHUNKS_MAX = 4096
+"""The most entries over which one command may be spread."""
 _FIRST_OF_ENTERPRISE = 64
 
 

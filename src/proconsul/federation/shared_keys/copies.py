@@ -158,6 +158,8 @@ class Copies:
         """Makes all copies equal to the response in one step, so that each transaction appears whole."""
         context = self._context
         shares = {changes.share.prefix: changes for changes in rows.shares or ()}
+        if not last_index:
+            await context.barrier()  # A round that has failed may have left a command in the log.
         while True:
             stamps = {prefix: stamp_of(context.store.tables, prefix) for prefix in shares}
             plan = _Plan(released=sorted(context.store.tables.shared_prefixes.keys() - shares))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -15,11 +16,13 @@ from proconsul.federation.shared_keys.originals import Originals
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Endpoint
+from proconsul.runtime.backoff import remote_backoff
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import CopyCommand, present_term
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
+from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.replication.shared_keys")
 
@@ -77,8 +80,14 @@ def shared_keys(
             log.error("cannot take over the shared keys yet: %s", error)
 
     async def serve() -> None:
-        await settle()
-        await originals.follow()
+        backoff = remote_backoff()
+        while True:
+            try:
+                await settle()
+                await originals.follow()
+            except (ProconsulError, TimeoutError) as error:  # such as during a restore
+                log.warning("cannot serve the shared keys, will retry: %s", error)
+                await asyncio.sleep(backoff.fail())
 
     return Subsystem(
         [Endpoint(methods.KVS_SHARED_CHANGES, Cost.ROWS, originals.changes)],

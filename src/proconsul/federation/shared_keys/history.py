@@ -94,7 +94,8 @@ class KeyHistory:
     ) -> Iterator[SharedRow | bytes]:
         """Yields rows to write, and the hashes of rows to delete. These reveal no name of a deleted key."""
         tree = self.tree
-        named: dict[int, set[bytes]] = {number: set() for number in bytes_of(known.raw_buckets)}
+        numbers = sorted(set(bytes_of(known.raw_buckets)))
+        named: dict[int, set[bytes]] = {number: set() for number in numbers}
         for row_hash in split_hashes(bytes_of(known.raw_hashes)):
             named.get(row_hash[0], set()).add(row_hash)
         for key, before in replaced.items():

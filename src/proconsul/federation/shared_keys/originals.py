@@ -49,11 +49,16 @@ class _Share(Struct):
     problem: Finding | None = None
     behind_s: dict[str, float | None] = field(default_factory=dict)
     """By datacenter: since when it has lacked a change, or None. One that never had all has no row."""
+    sent: dict[str, tuple[str, float]] = field(default_factory=dict)
+    """By datacenter: the digest in its last response, and the time of that."""
 
     def heard(self, site: str, stored: str) -> None:
         """Notes the digest of a datacenter's copy."""
+        sent, sent_s = self.sent.get(site, (None, 0.0))
         if stored == self.history.tree.digest:
             self.behind_s[site] = None
+        elif stored == sent:  # Under constant writes, it never has the latest keys.
+            self.behind_s[site] = sent_s
         elif self.behind_s.get(site, 0.0) is None:
             self.behind_s[site] = asyncio.get_running_loop().time()
 
@@ -106,6 +111,8 @@ class Originals:
                 share.heard(site, known.get(share.entry.prefix, s.KnownKeys()).stored)
             tag = _tag(shares)
             if tag != request.tag:
+                for share in shares:
+                    share.sent[site] = share.history.tree.digest, clock()
                 page = Page()
                 listed = [_changes(share, known, page) for share in shares]
                 return with_meta(context, s.KeyChanges(tag=tag, shares=listed), self._index)
@@ -201,8 +208,8 @@ class Originals:
             ]
             if lagging:
                 yield replication.KEYS_LAG.found(
-                    f"the shared keys under {go_quote(entry.prefix)} are not up to date in"
-                    f" {', '.join(lagging)}"
+                    f"the shared keys under {go_quote(entry.prefix)} are not known to be up to date"
+                    f" in {', '.join(lagging)}"
                 )
 
 

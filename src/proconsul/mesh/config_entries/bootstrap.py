@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import nullcontext
 
 from msgspec.structs import replace
 
@@ -58,16 +57,21 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
-        try:
-            async with (
-                changing_share(context, entry)
-                if isinstance(entry, SharedKeysConfigEntry)
-                else nullcontext()
-            ):
-                if await commit_entry(context, request) is True:
-                    log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
-        except RequestError as error:
-            log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
+        if await _commit(context, request):
+            log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
+
+
+async def _commit(context: ServerContext, request: ConfigEntryRequest) -> bool:
+    """Returns True if the entry was written. An overlap or an older secondary only prevents its sharing."""
+    entry = request.entry
+    if not isinstance(entry, SharedKeysConfigEntry):
+        return await commit_entry(context, request) is True
+    try:
+        async with changing_share(context, entry):
+            return await commit_entry(context, request) is True
+    except (RequestError, StateError) as error:
+        log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
+        return False
 
 
 def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:

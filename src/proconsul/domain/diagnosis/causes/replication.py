@@ -90,7 +90,7 @@ KEYS_CONFLICT = Cause(
     Severity.CRITICAL,
     "A datacenter gets no shared keys under a prefix, because they would replace its own keys.",
     investigate(
-        "save them with `proconsul kv export -datacenter {datacenter} {prefix}`, and then run"
+        "save its keys with `proconsul kv export -datacenter {datacenter} {prefix}`, and then run"
         " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. OverwriteLocalKeys in the"
         " shared-keys entry would replace such keys in all datacenters"
     ),
