@@ -107,11 +107,11 @@ def test_a_disk_with_the_wrong_past_costs_no_write_and_no_call(text: str) -> Non
 
 
 SHARED_KEYS = {
-    "promote dc2 +5; restore dc1 0 +5; restore dc2 0 +15; promote dc1 +5": 0,
-    "power_off dc2 +5; wait +5; power_off dc1 +0; power_on b1 +5; force dc2 off +15": 1,
-    "restore dc1 1 +15; promote dc3 +5; restore dc3 1 +15": 1,
+    "promote dc2 +5; restore dc1 0 +5; restore dc2 0 +15; promote dc1 +5": False,
+    "power_off dc2 +5; wait +5; power_off dc1 +0; power_on b1 +5; force dc2 off +15": True,
+    "restore dc1 1 +15; promote dc3 +5; restore dc3 1 +15": True,
 }
-"""The steps, and how often the operator then has to resume the sharing at least."""
+"""The steps, and whether the operator then has to resume the sharing."""
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,8 @@ def test_shared_keys_survive_restores_and_promotions(steps: str) -> None:
     if outcome.failure:
         pytest.fail(outcome.report(), pytrace=False)
     assert (outcome.refused, outcome.impossible) == (0, 0)
-    assert min(outcome.counts["sharing resumed"], 1) == SHARED_KEYS[steps]
+    assert outcome.counts["shared writes"] >= 3
+    assert ("sharing resumed" in outcome.counts) == SHARED_KEYS[steps]
 
 
 @pytest.mark.slow

@@ -120,7 +120,7 @@ class _Run:
         outcome.counts |= self._branches.attacker.counts if self._branches else {}
         outcome.counts |= self._sites.counts if self._sites else {}
         outcome.counts["peerings"] = self._optional.peerings
-        outcome.counts["sharing resumed"] = self._optional.shared_keys.remedies
+        outcome.counts |= self._optional.shared_keys.counts
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:

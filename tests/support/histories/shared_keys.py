@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
@@ -48,7 +49,8 @@ class SharedKeys:
         """True once a step or a remedy may have given up acknowledged keys."""
         self._may_stop = False
         """True once a step may have left the sharing suspended or in conflict."""
-        self.remedies = 0
+        self.counts = Counter[str]()
+        """How often the operator has resumed the sharing, and the most transactions in a copy."""
 
     def note(self, step: str) -> None:
         self._may_rewind |= bool(_REWINDING.search(step))
@@ -93,6 +95,8 @@ class SharedKeys:
                 lost = self._logs.get(machine, set()) - log
                 require(self._may_rewind or not lost, f"{machine} has lost the keys {sorted(lost)}")
                 self._logs[machine] = log
+                if not server.context.config.identity.is_primary:
+                    self.counts |= Counter({"shared writes": len(log)})
 
     def converge(self) -> None:
         """Shares the keys again if that has ended, and follows the remedy if it has stopped."""
@@ -103,7 +107,7 @@ class SharedKeys:
         require(self._may_stop or not stopped, f"the sharing has stopped: {sorted(stopped)}")
         if stopped:
             self._may_rewind = True
-            self.remedies += 1
+            self.counts["sharing resumed"] += 1
             sim.end_sharing(primary)
         if not primary.http("GET", f"/v1/config/shared-keys/{sim.NAME}"):
             sim.share(primary, OverwriteLocalKeys=bool(stopped))
