@@ -60,6 +60,7 @@ nav:
       - Two datacenters on one machine: tutorials/getting-started.md
       - Install for production: tutorials/install.md
       - Connect services: tutorials/mesh.md
+      - Run shops from one desk: tutorials/shops.md
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md

@@ -63,10 +63,7 @@ class NatSite(Node):
         router.types(f"ip addr flush dev lan && ip addr add {router.address}/24 dev lan")
 
     def set_private_address(self, address: str) -> None:
-        self.run(
-            f"ip addr flush dev lan && ip addr add {address}/24 dev lan"
-            f" && ip route add default via {ROUTER_ADDRESS}"
-        )
+        self.run(_private_address(address))
 
     def join(self, hub: Node, flags: str, options: str = "") -> None:
         """Joins with one `setup`, which gets no address unless it is in `options`."""
@@ -77,6 +74,30 @@ class NatSite(Node):
         self.start()
         owner = self if "-branch" in flags else hub
         self.run(f"export CONSUL_HTTP_TOKEN={owner.run('cat own/config/tokens/management')}")
+
+
+@contextmanager
+def behind(router: Machine, directory: Path, number: int) -> Iterator[Machine]:
+    """Yields a machine at `SITE_ADDRESS`, in the private network of a router from `start_router`."""
+    shell = Machine(number, directory, ALL_OPEN)
+    with shell.running(router.namespace):
+        shell.types(_private_address(SITE_ADDRESS))
+        yield shell
+
+
+def start_router(router: Machine) -> None:
+    router.types(
+        f"ip link add bridge up type bridge && ip addr add {ROUTER_ADDRESS}/24 dev bridge"
+        " && echo 1 > /proc/sys/net/ipv4/ip_forward"
+    )
+    netns.run(netns.command(router.namespace, ["iptables-restore"]), _ROUTER_RULES)
+
+
+def _private_address(address: str) -> str:
+    return (
+        f"ip addr flush dev lan && ip addr add {address}/24 dev lan"
+        f" && ip route add default via {ROUTER_ADDRESS}"
+    )
 
 
 @contextmanager
@@ -91,15 +112,9 @@ def nat_sites(
         hub = Node(first, "dc1", "s1", BOTH)
         sites = []
         for router, name in zip(routers, names, strict=True):
-            router.types(
-                f"ip link add bridge up type bridge && ip addr add {ROUTER_ADDRESS}/24 dev bridge"
-                " && echo 1 > /proc/sys/net/ipv4/ip_forward"
-            )
-            netns.run(netns.command(router.namespace, ["iptables-restore"]), _ROUTER_RULES)
-            shell = Machine(100 + router.number, directory / name, ALL_OPEN)
-            stack.enter_context(shell.running(router.namespace))
+            start_router(router)
+            shell = stack.enter_context(behind(router, directory / name, 100 + router.number))
             sites.append(NatSite(router, shell, name))
-            sites[-1].set_private_address(SITE_ADDRESS)
         for node in (hub, *sites):
             node.run(f"PATH={Path(peers.envoy()).parent}:$PATH")
             if build:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import ssl
+import subprocess
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -167,6 +168,45 @@ def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(m
 def test_an_upstream_may_be_a_prepared_query(mesh: Mesh) -> None:
     mesh.machine.agent.request("POST", "/v1/query", {"Name": "near", "Service": {"Service": "db"}})
     mesh.machine.connected(mesh.web_to("near", DestinationType="prepared_query"))
+
+
+def test_an_upstream_follows_a_redirect_to_a_subset(mesh: Mesh) -> None:
+    def redirect(service_filter: str) -> None:
+        subsets = {"v1": {"Filter": service_filter}}
+        for entry in (
+            {"Name": "db", "Subsets": subsets},
+            {"Name": "alias", "Redirect": {"Service": "db", "ServiceSubset": "v1"}},
+        ):
+            mesh.machine.agent.put("/v1/config", {"Kind": "service-resolver", **entry})
+
+    redirect(f"Service.Port == {mesh.db_public}")
+    port = mesh.web_to("alias")
+    mesh.machine.connected(port)
+    redirect("Service.Port == 1")
+    assert not echoes(mesh.machine.dial(port))
+
+
+def test_dial_reaches_an_envoy_with_half_close_once_an_intention_allows_it(mesh: Mesh) -> None:
+    machine = mesh.machine
+    machine.register("ssh", mesh.application)
+    mesh.start("envoy", "ssh")
+    token = machine.agent.put("/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "admin"}]})
+    flags = [f"-http-addr={machine.host}:8500", f"-token={token['SecretID']}", "-service=admin"]
+    data = os.urandom(5_000_000)
+
+    def dial() -> subprocess.CompletedProcess[bytes]:
+        command = [*OURS, "connect", "dial", *flags, "ssh"]
+        return subprocess.run(command, input=data, capture_output=True, check=False)
+
+    until(lambda: machine.agent.get("/v1/health/connect/ssh?passing"))
+    denied = dial()
+    assert (denied.returncode, denied.stdout) == (1, b"")
+    assert b"`proconsul intention create admin ssh`" in denied.stderr
+    mesh.intention("create", "admin", "ssh")
+    until(lambda: dial().returncode == 0)
+    allowed = dial()
+    assert (allowed.returncode, allowed.stderr) == (0, b"")
+    assert allowed.stdout == data + b"bye"
 
 
 def test_an_instance_with_the_certificate_of_another_service_is_refused(mesh: Mesh) -> None:

@@ -105,6 +105,12 @@ def debian_root() -> Path:
     return missing("no Debian in .peers: run scripts/get-peers as root")
 
 
+def debian_packages() -> Path:
+    """Returns further packages for `debian_root`, in the directories `hub` and `shop`."""
+    found = next(filter(Path.exists, locations(Path(".peers/debian-packages"))), None)
+    return found or missing("no debian-packages in .peers: run scripts/get-peers as root")
+
+
 def image_root() -> Path:
     """Returns Debian 13, the base of the image. Until `make soak` has fetched it, `debian_root` stands in."""
     return next(filter(Path.exists, locations(Path(".peers/debian-trixie"))), None) or debian_root()

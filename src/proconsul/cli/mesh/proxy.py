@@ -36,8 +36,9 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 HELP = """
   Runs a proxy that connects a service to the mesh without Envoy, until a signal
-  stops it. It passes TCP with mutual TLS and enforces intentions. Routers,
-  splitters, resolvers, mesh gateways and exposed paths need `connect envoy`.
+  stops it. It passes TCP with mutual TLS and enforces intentions. Its upstreams
+  follow resolvers and mesh gateways. Routers, splitters, exposed paths and calls
+  from a branch need `connect envoy`.
   The token needs service:write for the service that the proxy represents.
 
   Runs the sidecar that is registered for the service "web":

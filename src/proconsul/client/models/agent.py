@@ -462,6 +462,7 @@ class TrustAnchorBundle(Model):
 
     certificates: str = json_field("Certificates")
     cutoffs: int = json_field("Cutoffs")
+    branches: dict[str, str] = json_field("Branches")
 
 
 class Upstream(Model):

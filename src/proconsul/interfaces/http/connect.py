@@ -17,6 +17,7 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import ProviderStateError, UnknownMethodError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import (
@@ -87,15 +88,19 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
 
 async def anchors(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the mesh's trust anchors. They are public, like the roots."""
-    from proconsul.pki.anchors import local_bundle  # it loads the X.509 library
-
     request = replace(DCSpecificRequest(**query_options(req, api.config)), token="", filter="")
     try:
         found = await api.agent.rpc(methods.CONNECT_CA_ANCHORS, request)
     except UnknownMethodError:
         raise HttpError(404, "These servers have no trust anchors: use the roots") from None
-    bundle = TrustAnchorBundle(await compute(local_bundle, found), found.cutoffs.of_any_source())
-    return api.json(req, bundle, api.meta(found))
+    return api.json(req, await compute(_anchor_bundle, found), api.meta(found))
+
+
+def _anchor_bundle(found: MeshAnchors) -> TrustAnchorBundle:
+    from proconsul.pki.anchors import bundle, local_bundle  # it loads the X.509 library
+
+    branches = {name: bundle(own) for name, own in found.branches.items()}
+    return TrustAnchorBundle(local_bundle(found), found.cutoffs.of_any_source(), branches)
 
 
 async def configuration(api: HttpApi, req: ApiRequest) -> Response:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections.abc import Mapping
 
 from proconsul.client.models import CARootList, IssuedCert
 from proconsul.domain.mesh.ca import spiffe
-from proconsul.mesh.envoy.names import source_hint
+from proconsul.mesh.envoy.names import caller_hints
 from proconsul.net import trust
 from proconsul.net.stream import PeerInfo, StreamError
 
@@ -22,7 +23,11 @@ class Certificates:
         self.ready = asyncio.Event()
         self.trust_domain = ""
         self.trust_domains = frozenset[str]()
-        self.accepting, self.calling = _contexts([])
+        self.datacenter = ""
+        self.accepting = _restricted(trust.server_context([], verify=True))
+        self._calling: dict[str, ssl.SSLContext] = {}
+        """By the name of a branch, or "" for all other datacenters."""
+        self._branches: Mapping[str, str] = {}
         self._roots_pem = ""
         self._anchors_pem = ""
         self._leaf: IssuedCert | None = None
@@ -35,9 +40,13 @@ class Certificates:
         self._roots_pem = "\n".join(root.root_cert for root in trusted.roots)
         self._renew()
 
-    def take_anchors(self, pem: str) -> None:
-        """Verifies peers with these constrained certificates instead of the plain roots (ADR 62)."""
+    def take_anchors(self, pem: str, branches: Mapping[str, str]) -> None:
+        """Verifies peers with these constrained certificates instead of the plain roots (ADR 62).
+
+        `branches` has the anchors of each other branch, which count only for calls to that branch.
+        """
         self._anchors_pem = pem
+        self._branches = branches
         self._renew()
 
     async def take_leaf(self, leaf: IssuedCert) -> None:
@@ -45,28 +54,48 @@ class Certificates:
         if leaf != self._leaf:
             log.info("new certificate: uri=%s until=%s", leaf.service_uri, leaf.valid_before)
         self._leaf = leaf
+        identity = spiffe.parse(leaf.service_uri)
+        if isinstance(identity, spiffe.SpiffeServiceId):
+            self.datacenter = identity.datacenter
         self._renew()
+
+    def is_other_branch(self, datacenter: str) -> bool:
+        """Returns True if the datacenter is a branch, and not our own."""
+        return datacenter in self._branches
+
+    def calling(self, datacenter: str) -> ssl.SSLContext:
+        """Returns the context for calls to a datacenter, once `ready` is set. Raises `StreamError`."""
+        branch = datacenter if self.is_other_branch(datacenter) else ""
+        if branch not in self._calling:
+            roots = self._branches[branch] if branch else self._anchors_pem or self._roots_pem
+            if not (roots and self._leaf):
+                raise StreamError(f"{datacenter} has not published its root certificate yet")
+            # Services are identified by a URI.
+            context = _restricted(trust.client_context([roots], check_name=False))
+            # With this default of Python 3.11.2, a cut connection would look like a finished one.
+            context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+            trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
+            # The hints select a filter chain of Envoy. Go's servers refuse a list without a name they know.
+            hints = caller_hints(self._leaf.service, self.datacenter)
+            context.set_alpn_protocols([*hints, "http/1.1"])
+            self._calling[branch] = context
+        return self._calling[branch]
 
     def _renew(self) -> None:
         if not self._roots_pem or not self._leaf:
             return
-        accepting, calling = _contexts([self._anchors_pem or self._roots_pem])
-        for context in (accepting, calling):
-            trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
+        roots = self._anchors_pem or self._roots_pem
+        accepting = _restricted(trust.server_context([roots], verify=True))
+        trust.load_pair(accepting, self._leaf.cert_pem, self._leaf.private_key_pem)
         accepting.num_tickets = 0  # a resumed session would not show an expired certificate
-        # The hint selects a filter chain of Envoy. Go's servers refuse a list without a name they know.
-        calling.set_alpn_protocols([source_hint(self._leaf.service), "http/1.1"])
         self.accepting = accepting
-        self.calling = calling
+        self._calling = {}
         self.ready.set()
 
 
-def _contexts(roots: list[str]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    accepting = trust.server_context(roots, verify=True)
-    calling = trust.client_context(roots, check_name=False)  # services are identified by a URI
-    for context in (accepting, calling):
-        context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
-    return accepting, calling
+def _restricted(context: ssl.SSLContext) -> ssl.SSLContext:
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    return context
 
 
 def service_of(peer: PeerInfo) -> spiffe.SpiffeServiceId:

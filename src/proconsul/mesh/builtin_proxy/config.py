@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream
 from proconsul.domain.catalog.types import CONNECT_PROXY, TRANSPARENT
 from proconsul.domain.mesh.local_listeners import ALIASES, is_outbound_only
+from proconsul.mesh.builtin_proxy.dialer import CONNECT_TIMEOUT_S
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
@@ -18,7 +19,6 @@ SERVICE = "service"
 PREPARED_QUERY = "prepared_query"
 LOCAL_CONNECT_TIMEOUT_S = 1.0
 HANDSHAKE_TIMEOUT_S = 10.0
-CONNECT_TIMEOUT_S = 10.0
 _ENVOY_ONLY = {
     "max_inbound_connections", "max_request_headers_kb", "local_request_timeout_ms", "limits",
     "passive_health_check", "balance_inbound_connections", "balance_outbound_connections",
@@ -45,6 +45,7 @@ class UpstreamListener:
     kind: str = SERVICE
     datacenter: str = ""
     connect_timeout_s: float = CONNECT_TIMEOUT_S
+    gateway_mode: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +88,7 @@ def from_registration(service: AgentService) -> ProxyConfig:
         service=proxy.destination_service_name,
         public=public,
         # An upstream without a port only carries central settings.
-        upstreams=tuple(_listener(each) for each in proxy.upstreams if each.local_bind_port),
+        upstreams=tuple(_listener(each, proxy) for each in proxy.upstreams if each.local_bind_port),
         proxy_id=service.id,
         telemetry=settings.block("telemetry"),
         ignored=_ignored(proxy),
@@ -116,12 +117,14 @@ def _ignored(proxy: ConnectProxyConfig) -> frozenset[str]:
     return frozenset(names)
 
 
-def _listener(upstream: Upstream) -> UpstreamListener:
+def _listener(upstream: Upstream, proxy: ConnectProxyConfig) -> UpstreamListener:
     timeout_s = Settings(upstream.config).seconds("connect_timeout_ms")
+    modes = (row.mode for row in (upstream.mesh_gateway, proxy.mesh_gateway) if row)
     return UpstreamListener(
         bind=(upstream.local_bind_address or LOOPBACK, upstream.local_bind_port),
         name=upstream.destination_name,
         kind=upstream.destination_type or SERVICE,
         datacenter=upstream.datacenter,
         connect_timeout_s=timeout_s or CONNECT_TIMEOUT_S,
+        gateway_mode=next(filter(None, modes), ""),
     )

@@ -22,7 +22,8 @@ from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
 from proconsul.mesh.builtin_proxy.config import Public
-from proconsul.mesh.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
+from proconsul.mesh.builtin_proxy.dialer import NO_UNACKED_LIMIT
+from proconsul.mesh.builtin_proxy.relay import TcpRelay
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import server_handshake
@@ -86,7 +87,7 @@ class InboundListener:
 
     async def take_anchors(self, anchors: models.TrustAnchorBundle) -> None:
         """Trusts these anchors. After a removal or a revocation, all callers have to connect again."""
-        self._certificates.take_anchors(anchors.certificates)
+        self._certificates.take_anchors(anchors.certificates, anchors.branches)
         if anchors.cutoffs > self._cutoffs:
             for task in self._sources:
                 task.cancel()

@@ -10,8 +10,6 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Labels, Metrics
 
 FLUSH_POLL_S = 0.05
-NO_UNACKED_LIMIT = 0.0
-"""An application may stop reading for as long as it likes."""
 
 
 class TcpRelay:

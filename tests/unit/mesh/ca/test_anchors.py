@@ -306,5 +306,5 @@ async def test_the_built_in_proxy_takes_the_anchors_and_closes_at_a_cutoff(cutof
     await listener.take_anchors(
         TrustAnchorBundle.from_raw({"Certificates": "pem", "Cutoffs": cutoffs})
     )
-    certificates.take_anchors.assert_called_once_with("pem")
+    certificates.take_anchors.assert_called_once_with("pem", {})
     assert connection.cancel.call_count == cutoffs

@@ -62,6 +62,8 @@ class TrustAnchorBundle(GoStruct, frozen=True):
     """In PEM. A TLS library loads them in place of the roots."""
     cutoffs: int
     """When this number rises, open connections may be those of an excluded caller."""
+    branches: dict[str, str]
+    """The anchors (PEM) of each other branch. Trust them only for that branch, which can sign any name."""
 
 
 class VirtualIPOwner(GoStruct, frozen=True):

@@ -1,0 +1,57 @@
+"""`connect dial`: standard input and output as one connection of the mesh, as for OpenSSH's ProxyCommand."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from proconsul.cli.command import CLIENT_FLAGS, DATACENTER_FLAG, command, connect
+from proconsul.config.goflags import Parsed, duration_flag, string_flag
+from proconsul.mesh.builtin_proxy.dialer import CONNECT_TIMEOUT_S
+from proconsul.mesh.builtin_proxy.routes import CalledService
+from proconsul.mesh.builtin_proxy.single_call import SingleCall
+from proconsul.util.command_errors import UsageError
+
+_STANDARD_FILES = (0, 1)
+
+
+@command(
+    string_flag("service", "The caller's name, which intentions allow or deny. Required."),
+    duration_flag("timeout", "The time limit for each attempt to connect.", CONNECT_TIMEOUT_S),
+    DATACENTER_FLAG,
+    *CLIENT_FLAGS,
+    usage="-service CALLER [options] SERVICE[.DATACENTER]",
+)
+def run(parsed: Parsed) -> None:
+    """Connects standard input and output to a service in any datacenter, through the
+    mesh. The token needs service:write on the caller's name, which need not be
+    registered. Each direction ends on its own, and errors go to standard error.
+
+    $ proconsul connect dial -service admin ssh.shop7
+
+    With these lines in ~/.ssh/config, `ssh shop7` and Ansible reach every shop:
+
+        Host shop*
+          ProxyCommand proconsul connect dial -service admin ssh.%h
+
+    Calls fail over like those of an upstream, unless you name the datacenter. If
+    the name of the service has a dot, give the datacenter with -datacenter.
+    """
+    if len(parsed.args) != 1:
+        raise UsageError("Name one service, such as ssh.shop7")
+    if not parsed["service"]:
+        raise UsageError("-service is required: it is the caller's name in intentions")
+    if parsed["token-file"] == "-":
+        raise UsageError("-token-file cannot be -, because standard input goes to the service")
+    if parsed["timeout"] <= 0:
+        raise UsageError("-timeout must be positive")
+    name = parsed.args[0]
+    datacenter = parsed["datacenter"]
+    if "." in name and not datacenter:
+        name, _, datacenter = name.rpartition(".")
+    if not name or parsed.args[0].endswith("."):
+        raise UsageError(f'"{parsed.args[0]}" is neither SERVICE nor SERVICE.DATACENTER')
+    callee = CalledService(name, datacenter.lower(), is_pinned=bool(datacenter))
+    logging.getLogger("proconsul").addHandler(logging.NullHandler())
+    call = SingleCall(parsed["service"], connect(parsed).settings, _STANDARD_FILES)
+    asyncio.run(call.run(callee, parsed["timeout"]))

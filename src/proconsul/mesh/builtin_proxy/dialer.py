@@ -1,0 +1,124 @@
+"""Opens a connection with mutual TLS to a service in any datacenter, and verifies who has answered."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from proconsul.client import ApiError
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
+from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, RouteLookup
+from proconsul.mesh.envoy.names import is_valid_sni, service_sni
+from proconsul.net import tcp
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_errors import TlsEofError
+from proconsul.util.address import Address, host_port
+from proconsul.util.command_errors import CommandError
+
+log = logging.getLogger("proconsul.proxy.upstream")
+
+T = TypeVar("T")
+
+ATTEMPTS_MAX = 3
+"""For each target."""
+CONNECT_TIMEOUT_S = 10.0
+NO_UNACKED_LIMIT = 0.0
+"""An application may stop reading for as long as it likes."""
+
+
+class DialError(CommandError):
+    """No connection was made by `route`."""
+
+    def __init__(self, reason: str, route: DialRoute) -> None:
+        super().__init__(reason)
+        self.route = route
+
+
+class MeshDialer:
+    """The calls of one service to another. While the agent fails, they take the last routes."""
+
+    def __init__(
+        self, callee: CalledService, timeout_s: float, agent: AgentApi, certificates: Certificates
+    ) -> None:
+        """`timeout_s` applies to each attempt."""
+        self._callee = callee
+        self._timeout_s = timeout_s
+        self._certificates = certificates
+        self._routes = RouteLookup(agent, certificates)
+        self._last: dict[str, Any] = {}
+
+    async def connect(self) -> tuple[PushStream, DialRoute]:
+        """Returns the first connection that succeeds. Raises `CommandError` if none does."""
+        errors = []
+        for key, look_up in (await self._lookups()).items():
+            try:
+                route = await self._fresh_or_last(key, look_up)
+                return await self._connect_by(route), route
+            except CommandError as error:
+                errors.append(error)
+        raise next((error for error in errors if not _lacks_instances(error)), errors[0])
+
+    async def _lookups(self) -> dict[str, Callable[[], Awaitable[DialRoute]]]:
+        """Returns a lookup for each target, so that a failover target costs nothing until it is needed."""
+        callee = self._callee
+        if callee.is_query:
+            return {"query": partial(self._routes.of_query, callee)}
+        targets = await self._fresh_or_last("", partial(self._routes.targets, callee))
+        to_target = partial(self._routes.to_target, is_pinned=callee.is_pinned)
+        return {target.id: partial(to_target, target) for target in targets}
+
+    async def _fresh_or_last(self, key: str, look_up: Callable[[], Awaitable[T]]) -> T:
+        try:
+            self._last[key] = await look_up()
+        except CommandError as error:
+            if not isinstance(error, ApiError) or error.status in (403, 404):
+                self._last.pop(key, None)
+            if key not in self._last:
+                raise
+            log.warning("cannot look up %s, using its last route: %s", self._callee.name, error)
+        found: T = self._last[key]
+        return found
+
+    async def _connect_by(self, route: DialRoute) -> PushStream:
+        reason = "it has no healthy instance that the token may read"
+        for address in random.sample(route.addresses, min(len(route.addresses), ATTEMPTS_MAX)):
+            try:
+                return await self._dial(route, address)
+            except StreamError as error:
+                hop = "mesh gateway" if route.is_through_gateways else "instance"
+                what = "the connection was closed" if isinstance(error, TlsEofError) else error
+                reason = f"{what} (dialled the {hop} at {host_port(address)})"
+                log.info("failed to dial %s in %s: %s", route.service, route.datacenter, reason)
+        raise DialError(reason, route)
+
+    async def _dial(self, route: DialRoute, address: Address) -> PushStream:
+        """Raises `StreamError`, also if another service or another datacenter answers."""
+        deadline = asyncio.get_running_loop().time() + self._timeout_s
+        context = self._certificates.calling(route.datacenter)
+        # Mesh gateways and terminating gateways choose the service by this name.
+        domain = self._certificates.trust_domain
+        sni = service_sni(route.service, route.datacenter, domain, subset=route.subset)
+        callee = await client_handshake(
+            await tcp.connect(address, deadline, None, NO_UNACKED_LIMIT),
+            context,
+            deadline=deadline,
+            server_name=sni if is_valid_sni(sni) else None,
+        )
+        try:
+            shown = service_of(callee.peer)
+            if (shown.service.lower(), shown.datacenter) != (route.service, route.datacenter):
+                raise StreamError(f"it has the certificate of {shown.uri}")
+        except StreamError:
+            callee.abort()
+            raise
+        return callee
+
+
+def _lacks_instances(error: CommandError) -> bool:
+    return isinstance(error, DialError) and not error.route.addresses

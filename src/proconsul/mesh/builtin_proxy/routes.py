@@ -1,0 +1,174 @@
+"""Finds the addresses at which the built-in proxy reaches a service: its instances, or mesh gateways.
+
+It asks the agent for each connection, like Consul's connect/resolver.go. Unlike that, it follows the
+discovery chain for TCP, which has redirects, subsets and failover, but neither routers nor splitters.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from proconsul.client import ApiCall, ApiError, calls
+from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceEntry
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates
+from proconsul.util.address import Address
+from proconsul.util.command_errors import CommandError
+
+GATEWAY_KIND = "mesh-gateway"
+"""Also the usual name of that service."""
+REMOTE_HEALTH_S = 2.0
+"""If only the servers of a datacenter are silent, its services may still work, so they are then tried."""
+_FEDERATES = "consul-wan-federation"
+_GATEWAY_NAMES_MAX = 8
+
+
+class CalledService(NamedTuple):
+    """A service or a prepared query, as the caller names it."""
+
+    name: str
+    datacenter: str = ""
+    is_query: bool = False
+    gateway_mode: str = ""
+    """It overrides that of the config entries."""
+    is_pinned: bool = False
+    """If True, calls do not fail over, and do not wait for the catalog of another datacenter."""
+
+
+class DialRoute(NamedTuple):
+    """A service in one datacenter, and the addresses that lead to it."""
+
+    service: str
+    datacenter: str
+    addresses: tuple[Address, ...]
+    subset: str = ""
+    is_through_gateways: bool = False
+
+
+class RouteLookup:
+    """The lookups of one proxy. They raise `ApiError` if the agent fails or refuses."""
+
+    def __init__(self, agent: AgentApi, certificates: Certificates) -> None:
+        self._agent = agent
+        self._certificates = certificates
+
+    async def targets(self, callee: CalledService) -> list[DiscoveryTarget]:
+        """Returns the targets of a service in the order of failover. Raises `CommandError` for a peer."""
+        call = calls.mesh.discovery_chain_with_overrides(
+            callee.name,
+            compile_dc=callee.datacenter,
+            override_protocol="tcp",
+            override_mesh_gateway=MeshGatewayConfig(mode=callee.gateway_mode),
+            stale=True,
+        )
+        chain = (await self._agent.execute(call)).chain
+        if chain is None or (resolver := chain.nodes[chain.start_node].resolver) is None:
+            raise CommandError(f"the agent has no discovery chain for {callee.name}")
+        keys = [resolver.target]
+        if resolver.failover and not callee.is_pinned:
+            keys += [*resolver.failover.targets, *resolver.failover.unreachable]
+        targets = [chain.targets[key] for key in keys if not chain.targets[key].peer]
+        if not targets:
+            raise CommandError(f"{callee.name} leads to a cluster peer, which only Envoy can call")
+        return targets
+
+    async def to_target(self, target: DiscoveryTarget, *, is_pinned: bool) -> DialRoute:
+        """Returns a route that has no addresses if no instance is healthy. Raises `CommandError`."""
+        route = DialRoute(target.service.lower(), target.datacenter, (), target.service_subset)
+        gateways = await self._gateways_to(target.datacenter, target.mesh_gateway.mode)
+        if not gateways:
+            healthy = await self._agent.execute(_instances(target, passing=True))
+            return route._replace(addresses=_addresses(healthy))
+        if not is_pinned and await self._is_known_to_be_critical(target):
+            return route
+        return route._replace(addresses=gateways, is_through_gateways=True)
+
+    async def of_query(self, callee: CalledService) -> DialRoute:
+        """Returns the route to the result of a prepared query. Raises `CommandError`."""
+        call = calls.query.execute(callee.name, connect=True, dc=callee.datacenter, stale=True)
+        result = await self._agent.execute(call)
+        if any(entry.service.peer_name for entry in result.nodes):
+            raise CommandError("the query has failed over to a peer, which only Envoy can call")
+        datacenter = result.datacenter
+        if self._certificates.is_other_branch(callee.datacenter):
+            datacenter = callee.datacenter  # A branch's own query may lead only to that branch.
+        route = DialRoute(result.service.lower(), datacenter, _addresses(result.nodes))
+        if route.addresses and (
+            gateways := await self._gateways_to(datacenter, callee.gateway_mode)
+        ):
+            return route._replace(addresses=gateways, is_through_gateways=True)
+        return route
+
+    async def _is_known_to_be_critical(self, target: DiscoveryTarget) -> bool:
+        """Another datacenter may hide all its instances from a local token, so only listed ones count."""
+        try:
+            async with asyncio.timeout(REMOTE_HEALTH_S):
+                entries = await self._agent.execute(_instances(target, passing=False))
+        except (ApiError, TimeoutError):
+            return False
+        return bool(entries) and all(map(critical_check, entries))
+
+    async def _gateways_to(self, datacenter: str, mode: str) -> tuple[Address, ...]:
+        """Returns the gateways to dial, or () to dial the instances. Raises `CommandError`.
+
+        Our own gateways come first, since only they know relays and tunnels. Without a mode, calls take
+        them if the servers do. A branch chooses its addresses, so those are never dialled.
+        """
+        here = self._certificates.datacenter
+        if self._certificates.is_other_branch(datacenter):
+            mode = "local"
+        if datacenter == here or mode == "none":
+            return ()
+        own = await self._gateways_in(here)
+        if not mode:
+            return _addresses([row for row in own if row.service.meta.get(_FEDERATES) == "1"])
+        if own:
+            return _addresses(own)
+        if mode == "remote" and (remote := await self._gateways_in(datacenter)):
+            return tuple(map(_wan_address, remote))
+        raise CommandError(
+            f"{here} has no healthy mesh gateway that the token may read: see `proconsul status`"
+        )
+
+    async def _gateways_in(self, datacenter: str) -> list[ServiceEntry]:
+        async def named(name: str) -> list[ServiceEntry]:
+            call = calls.health.service(name, dc=datacenter, stale=True)
+            entries = await self._agent.execute(call)
+            gateways = (row for row in entries if row.service.kind == GATEWAY_KIND)
+            return [row for row in gateways if not critical_check(row)]
+
+        if found := await named(GATEWAY_KIND):
+            return found
+        of_kind = f'ServiceKind == "{GATEWAY_KIND}"'
+        listing = calls.catalog.services(dc=datacenter, stale=True, filter=of_kind)
+        names = (await self._agent.execute(listing)).keys() - {GATEWAY_KIND}
+        # Consul 1.8 ignores the filter.
+        return [row for name in sorted(names)[:_GATEWAY_NAMES_MAX] for row in await named(name)]
+
+
+def critical_check(entry: ServiceEntry) -> str | None:
+    """Returns the name of a critical check of the instance, or None if it has none."""
+    critical = (check for check in entry.checks if check.status == "critical")
+    return next((check.name or "a check" for check in critical), None)
+
+
+def _instances(target: DiscoveryTarget, *, passing: bool) -> ApiCall[list[ServiceEntry]]:
+    # A terminating gateway applies the subset to the instances behind it.
+    subset = target.subset.filter
+    selected = subset and f'Service.Kind == "terminating-gateway" or {subset}'
+    return calls.health.connect(
+        target.service, passing=passing, dc=target.datacenter, stale=True, filter=selected
+    )
+
+
+def _addresses(entries: Sequence[ServiceEntry]) -> tuple[Address, ...]:
+    return tuple((row.service.address or row.node.address, row.service.port) for row in entries)
+
+
+def _wan_address(entry: ServiceEntry) -> Address:
+    if tagged := entry.service.tagged_addresses.get("wan"):
+        return tagged.address, tagged.port or entry.service.port
+    host = entry.service.address or entry.node.tagged_addresses.get("wan", entry.node.address)
+    return host, entry.service.port

@@ -1,0 +1,167 @@
+"""One call through the mesh for `connect dial`, and the reason if it fails.
+
+It starts for every SSH session, so it watches nothing, and asks for a diagnosis only after a failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+
+from proconsul.client import ApiError, AsyncClient, ConnectionSettings, calls
+from proconsul.mesh.builtin_proxy import stdio
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.certificates import Certificates
+from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
+from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, critical_check
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.runtime.scope import TaskScope
+from proconsul.util.command_errors import CommandError, error_prefix, os_reason
+
+DIAGNOSIS_S = 3.0
+_QUOTED_CHARS_MAX = 200
+
+
+class SingleCall:
+    """A call of the service `source`, with the file descriptors of its input and output."""
+
+    def __init__(self, source: str, settings: ConnectionSettings, files: tuple[int, int]) -> None:
+        self._source = source
+        self._client = AsyncClient(settings._replace(datacenter="", keep_alive=True))
+        self._agent = AgentApi(self._client)
+        self._certificates = Certificates()
+        self._input, self._output = files
+
+    async def run(self, callee: CalledService, timeout_s: float) -> None:
+        """Returns when both directions have ended. Raises `CommandError` with the cause and a remedy."""
+        async with self._client:
+            await self._load_certificates()
+            dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
+            try:
+                with error_prefix(f"Cannot look up {callee.name}", ApiError):
+                    stream, route = await dialer.connect()
+            except DialError as error:
+                raise await self._failure(error.route, str(error)) from None
+            try:
+                await self._exchange(stream, route)
+            except StreamError as error:
+                raise CommandError(f"The connection to {_name(route)} was lost: {error}") from None
+            except BrokenPipeError:
+                raise
+            except OSError as error:
+                raise CommandError(
+                    f"Cannot use standard input or output: {os_reason(error)}"
+                ) from None
+            finally:
+                stream.abort()
+
+    async def _load_certificates(self) -> None:
+        certificates = self._certificates
+        execute = self._agent.execute
+        try:
+            await certificates.take_leaf(await execute(calls.agent.leaf_certificate(self._source)))
+        except ApiError as error:
+            remedy = (
+                f"\nThe token needs service:write on {self._source}. Create one with"
+                f" `proconsul acl token create -service-identity {self._source}`."
+            )
+            raise CommandError(
+                f"Cannot get a certificate for {self._source}: {error}{remedy * (error.status == 403)}"
+            ) from None
+        with error_prefix("Cannot get the roots of the mesh"):
+            try:
+                anchors = await execute(calls.agent.ca_anchors())
+                certificates.take_anchors(anchors.certificates, anchors.branches)
+            except ApiError as error:
+                if error.status != 404:  # Consul has only the roots.
+                    raise
+            await certificates.take_roots(await execute(calls.agent.ca_roots()))
+
+    async def _exchange(self, stream: PushStream, route: DialRoute) -> None:
+        async def send() -> Exception | None:
+            """Returns its error, because the other direction may still deliver the reason."""
+            try:
+                await stdio.send_input(self._input, stream)
+            except StreamError as error:
+                return error
+            except OSError as error:
+                stream.abort()  # An orderly end would pass a part of the input off as the whole.
+                return error
+            return None
+
+        async with TaskScope("dial") as scope:
+            sending = scope.spawn("input", send())
+            try:
+                first = await self._first_bytes(stream, route)
+                await stdio.write_output(first, stream, self._output)
+            except (CommandError, StreamError):
+                if sending.done() and isinstance(error := sending.result(), OSError):
+                    raise error from None
+                raise
+            # A person would not notice that the service has closed its side.
+            if not os.isatty(self._input) and (error := await sending):
+                raise error
+
+    async def _first_bytes(self, stream: PushStream, route: DialRoute) -> bytes:
+        """In TLS 1.3, a refusal arrives after our handshake has ended. Some proxies only close."""
+        try:
+            data = await stream.read()
+        except StreamError as error:
+            raise await self._failure(route, str(error), has_answered=True) from None
+        if not data and (cause := await self._cause(route, has_answered=True)):
+            raise CommandError(f"Cannot reach {_name(route)}: {cause}")
+        return data
+
+    async def _failure(
+        self, route: DialRoute, seen: str, *, has_answered: bool = False
+    ) -> CommandError:
+        cause = await self._cause(route, has_answered=has_answered)
+        return CommandError(f"Cannot reach {_name(route)}: {cause or seen}")
+
+    async def _cause(self, route: DialRoute, *, has_answered: bool) -> str | None:
+        """Returns what the intentions and the catalog say against the call. They may say nothing."""
+        if denial := await self._denial(route) if has_answered else None:
+            return denial
+        there = route.datacenter
+        try:
+            async with asyncio.timeout(DIAGNOSIS_S):
+                instances = calls.health.connect(route.service, dc=there, stale=True)
+                entries = await self._agent.execute(instances)
+        except (ApiError, TimeoutError):
+            return None if has_answered else await self._silence(there)
+        checks = [critical_check(entry) for entry in entries]
+        if checks and all(checks):
+            check = str(checks[0])[:_QUOTED_CHARS_MAX]
+            return f'no instance is healthy. The check "{check}" is critical.'
+        if checks or has_answered:
+            return None
+        return (
+            "no instance has answered, and the catalog shows none in the mesh to this token."
+            f" See `proconsul catalog services -datacenter {there}`."
+        )
+
+    async def _denial(self, route: DialRoute) -> str | None:
+        here = self._certificates.datacenter
+        # A source with its datacenter is also checked against the intentions without one.
+        source = self._source if route.datacenter == here else f"dc:{here}/{self._source}"
+        with suppress(ApiError):
+            check = calls.intention.check(source=source, destination=route.service, stale=True)
+            if not (await self._agent.execute(check)).allowed:
+                return (
+                    "no intention allows the call."
+                    f" Allow it with `proconsul intention create {source} {route.service}`."
+                )
+        return None
+
+    async def _silence(self, datacenter: str) -> str:
+        with suppress(ApiError):
+            if datacenter not in await self._agent.execute(calls.catalog.datacenters()):
+                return (
+                    "no datacenter of this name is known here. See `proconsul federation status`."
+                )
+        return f"{datacenter} does not respond. See `proconsul federation status`."
+
+
+def _name(route: DialRoute) -> str:
+    return f"{route.service} in {route.datacenter}"

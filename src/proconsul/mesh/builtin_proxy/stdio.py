@@ -1,0 +1,83 @@
+"""Copies bytes between a connection and standard input and output. Each direction ends on its own.
+
+Threads do the blocking reads and writes. The event loop cannot poll a file, and would make a terminal
+non-blocking for all processes that share it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import socket
+import stat
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from functools import partial
+from queue import SimpleQueue
+
+from proconsul.net.stream import PushStream
+
+CHUNK_BYTES = 256 * 1024
+FLUSH_POLL_S = 0.01
+
+
+class _BlockingCalls:
+    """One thread. Unlike an executor's, it does not keep the process from ending."""
+
+    def __init__(self) -> None:
+        self._calls = SimpleQueue[tuple[Callable[[], bytes], Future[bytes]] | None]()
+        threading.Thread(target=self._work, name="stdio", daemon=True).start()
+
+    async def run(self, call: Callable[[], bytes]) -> bytes:
+        result = Future[bytes]()
+        self._calls.put((call, result))  # It has at most one item, because the caller waits.
+        return await asyncio.wrap_future(result)
+
+    def close(self) -> None:
+        self._calls.put(None)
+
+    def _work(self) -> None:
+        for call, result in iter(self._calls.get, None):
+            if result.set_running_or_notify_cancel():
+                try:
+                    result.set_result(call())
+                except OSError as error:
+                    result.set_exception(error)
+
+
+async def send_input(descriptor: int, stream: PushStream) -> None:
+    """Sends the input, and closes our side of the stream. Raises `StreamError` and OSError."""
+    with closing(_BlockingCalls()) as thread:
+        while data := await thread.run(partial(_read, descriptor)):
+            await stream.write(data)
+    await stream.write_eof()
+    while stream.write_buffer_size:  # noqa: ASYNC110 - transports have no event for this
+        await asyncio.sleep(FLUSH_POLL_S)
+
+
+async def write_output(first: bytes, stream: PushStream, descriptor: int) -> None:
+    """Writes `first` and the rest of the stream, and closes the output. Raises `StreamError` and OSError."""
+    data = first
+    with closing(_BlockingCalls()) as thread:
+        while data:
+            data = await thread.run(partial(_write, descriptor, data))
+            data = data or await stream.read(CHUNK_BYTES)
+    if stat.S_ISSOCK(os.fstat(descriptor).st_mode):  # The input may be the same socket.
+        with socket.socket(fileno=os.dup(descriptor)) as duplicate, suppress(OSError):
+            duplicate.shutdown(socket.SHUT_WR)
+    with open(os.devnull, "wb") as nothing:  # noqa: ASYNC230 - it never blocks
+        os.dup2(nothing.fileno(), descriptor)
+
+
+def _read(descriptor: int) -> bytes:
+    select.select([descriptor], [], [])  # Another process may have made it non-blocking.
+    return os.read(descriptor, CHUNK_BYTES)
+
+
+def _write(descriptor: int, data: bytes) -> bytes:
+    """Returns the bytes that are left."""
+    select.select([], [descriptor], [])
+    return data[os.write(descriptor, data) :]

@@ -1,0 +1,203 @@
+"""tutorials/shops.md under real systemd, with three shops behind NAT, OpenSSH, Ansible and Prometheus.
+
+The test types only at the hub. A box gets its script before it boots, and a unit stands in for cloud-init.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.bare_machines import ROOT, SLOW_S, add_layer, boot, packages, power_off, steps_of
+from tests.e2e.nat_sites import behind, start_router
+from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
+from tests.support import peers
+
+__all__ = ["packages"]
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(2400)]
+
+PAGE = "tutorials/shops.md"
+STEPS = steps_of(PAGE)
+SHOPS = ("shop1", "shop2", "shop3")
+ALERT_S = 420.0
+_INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get install -y /mnt/*.deb"
+_FIRST_BOOT = """
+rm /etc/ssh/ssh_host_*
+mkdir /etc/systemd/system/ssh.service.d
+cat > /etc/systemd/system/ssh.service.d/host-keys.conf <<EOF
+[Service]
+ExecStartPre=
+ExecStartPre=ssh-keygen -A
+EOF
+cat > /etc/systemd/system/first-boot.service <<EOF
+[Unit]
+After=ssh.service
+[Service]
+ExecStart=/user-data
+StandardOutput=append:/run/first-boot.log
+[Install]
+WantedBy=multi-user.target
+EOF
+systemctl enable first-boot"""
+
+
+class Retailer(ExitStack):
+    """The hub, the shops' routers, and the boxes that have been sent out."""
+
+    def __init__(self, directory: Path, packages: Path) -> None:
+        super().__init__()
+        self._directory = directory
+        self._packages = packages
+        self._boxes: dict[str, tuple[Machine, ExitStack]] = {}
+        self._routers: dict[str, Machine] = {}
+        self._sent = 0
+        self.untyped = set(STEPS)
+
+    def start(self) -> None:
+        for kind, script in (("hub", _INSTALL), ("shop", _INSTALL + _FIRST_BOOT)):
+            below = Path(f"{self._packages}/installed/upper:{peers.debian_root()}")
+            volume = f"{peers.debian_packages() / kind}:/mnt:ro"
+            add_layer(self._directory / kind, script, volume, root=below)
+        machines = some_machines(self._directory, range(1, 5), only_gateways())
+        self.hub, *routers = self.enter_context(machines)
+        self._routers = dict(zip(SHOPS, routers, strict=True))
+        for router in routers:
+            start_router(router)
+        self._boot(self.hub, self._directory / "hub/upper")
+        self.hub.types("hostname hub")
+
+    def types(self, step: str) -> str:
+        """Types a step, of which every command has to succeed."""
+        self.untyped.discard(step)
+        output = self.hub.types(f"trap 'echo FAILED: $BASH_COMMAND' ERR\n{STEPS[step]}", SLOW_S * 2)
+        self.hub.types("trap - ERR")
+        print(output)
+        assert "FAILED:" not in output, output
+        return output
+
+    def until(self, step: str, wanted: str) -> str:
+        self.untyped.discard(step)
+        output = until_seen(self.hub, f"sleep 2; {STEPS[step]}", wanted, SLOW_S * 2)
+        print(output)
+        return output
+
+    def send_box(self, shop: str) -> None:
+        """Boots a new box in a shop, with the script that the hub has written for it."""
+        self._sent += 1
+        seed = self._directory / f"seed{self._sent}"
+        seed.mkdir()
+        (seed / "user-data").write_text(self.hub.types(f"cat {shop}.sh") + "\n")
+        (seed / "user-data").chmod(0o700)
+        stack = self.enter_context(ExitStack())
+        directory = self._directory / f"box{self._sent}"
+        box = stack.enter_context(behind(self._routers[shop], directory, 100 + self._sent))
+        self._boxes[shop] = (box, stack)
+        self._boot(box, seed, self._directory / "shop/upper")
+
+    def pull_plug(self, shop: str) -> None:
+        box, stack = self._boxes.pop(shop)
+        box.types("ip link delete lan")  # A dead box sends no resets.
+        power_off(box)
+        stack.close()
+
+    def wait_for_first_boot(self, shop: str) -> None:
+        state = f"ssh -n -o BatchMode=yes {shop} systemctl is-active first-boot"
+        until_seen(self.hub, f"sleep 3; {state}", "inactive$", SLOW_S * 2)
+
+    def wait_for_alerts(self, *wanted: tuple[str, str, str]) -> None:
+        """Waits until exactly these fire, each with its name, site and service."""
+        self.untyped.discard("alerts")
+        row = '.labels | [.alertname, .site, .service // ""]'
+        firing = f"jq -c '[.data.alerts[] | select(.state == \"firing\") | {row}] | sort'"
+        expected = re.escape(json.dumps(sorted(wanted), separators=(",", ":")))
+        command = f"sleep 3; {STEPS['alerts'].strip()} | {firing}"
+        until_seen(self.hub, command, f"^{expected}$", ALERT_S)
+
+    def _boot(self, machine: Machine, *layers: Path) -> None:
+        boot([machine], self._packages, *layers, self._packages / "installed/upper")
+
+
+@pytest.fixture
+def retailer(tmp_path: Path, packages: Path) -> Iterator[Retailer]:
+    with Retailer(tmp_path, packages) as found:
+        found.start()
+        yield found
+
+
+def test_three_shops_are_run_from_the_hub(retailer: Retailer) -> None:
+    assert len((ROOT / "docs" / PAGE).read_text().split()) <= 1500
+    _enrol(retailer)
+    _deploy(retailer)
+    _share_a_price(retailer)
+    _alert_on_a_dead_till(retailer)
+    _replace_a_box(retailer)
+    assert not retailer.untyped
+
+
+def _enrol(retailer: Retailer) -> None:
+    for step in ("hub", "policy", "enrol", "ssh_config"):
+        retailer.types(step)
+    retailer.hub.types("proconsul config diff policy")
+    for shop in SHOPS:
+        retailer.send_box(shop)
+    for shop in SHOPS:
+        retailer.wait_for_first_boot(shop)
+    until_seen(retailer.hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)
+    assert set(SHOPS) <= set(re.findall(r"shop\d", retailer.types("joined")))
+    assert "proconsul" in retailer.types("ssh")
+    for shop in SHOPS:
+        assert shop in retailer.hub.types(f"ssh -n {shop} proconsul members")
+
+
+def _deploy(retailer: Retailer) -> None:
+    assert retailer.types("ansible").count("unreachable=0    failed=0") == len(SHOPS)
+    retailer.until("call", "200 OK")
+    refusal, status = retailer.hub.tries(STEPS["call"].replace("office", "admin"))
+    assert status == 1
+    assert "no intention allows the call" in refusal
+    for target in ("ssh.shop2", "ssh.shop1"):  # Not even root in a shop may call as `admin`.
+        dial = f"ssh -n shop1 proconsul connect dial -service admin {target}"
+        assert retailer.hub.tries(dial)[0].startswith("Cannot reach")
+
+
+def _share_a_price(retailer: Retailer) -> None:
+    retailer.types("share")
+    retailer.until("price", "^119$")
+    refusal, status = retailer.hub.tries("ssh -n shop3 proconsul kv put prices/milk 1")
+    assert status == 1
+    assert "dc1" in refusal
+
+
+def _alert_on_a_dead_till(retailer: Retailer) -> None:
+    retailer.types("prometheus")
+    sites_up = "curl -s localhost:9090/api/v1/query --data-urlencode 'query=sum(proconsul_site_up)'"
+    until_seen(retailer.hub, f"sleep 2; {sites_up}", '"4"', SLOW_S)
+    retailer.wait_for_alerts()
+    retailer.types("stop")
+    retailer.wait_for_alerts(("ConsulServiceDown", "shop1", "till"))
+    retailer.until("diagnose", "till")
+    retailer.types("repair")
+    retailer.wait_for_alerts()
+
+
+def _replace_a_box(retailer: Retailer) -> None:
+    hub = retailer.hub
+    retailer.pull_plug("shop2")
+    hub.types("proconsul kv put prices/milk 125")
+    retailer.wait_for_alerts(("ConsulSiteSilent", "shop2", ""))
+    assert "shop2 does not respond" in hub.tries("ssh -n shop2 true")[0]
+    assert "till" in retailer.types("replace")
+    retailer.send_box("shop2")
+    retailer.wait_for_first_boot("shop2")
+    assert "till" in hub.types("proconsul catalog services -datacenter shop2")
+    assert "unreachable=0    failed=0" in retailer.types("redeploy")
+    until_seen(hub, STEPS["call"].replace("shop1", "shop2"), "200 OK", SLOW_S)
+    until_seen(hub, STEPS["price"].replace("shop3", "shop2"), "^125$", SLOW_S)
+    retailer.wait_for_alerts()
+    until_seen(hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)

@@ -1,0 +1,334 @@
+"""`connect dial` and the built-in proxy's upstreams: whom they dial, whom they believe, and what they say."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from itertools import product
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from proconsul.cli.main import main
+from proconsul.client.models import AgentService
+from proconsul.client.settings import read_settings
+from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
+from proconsul.mesh.builtin_proxy.config import from_registration
+from proconsul.mesh.builtin_proxy.routes import CalledService
+from proconsul.mesh.builtin_proxy.single_call import SingleCall
+from proconsul.mesh.envoy.names import datacenter_hint
+from proconsul.net import trust
+from proconsul.net.stream import PushStream, StreamError
+from proconsul.net.tcp_server import TcpServer
+from proconsul.net.tls import server_handshake
+from proconsul.util.command_errors import CommandError
+from tests.support.mesh_signers import Signer
+from tests.unit.cli.cli_support import Agent, fake_agent
+
+FEDERATION = Signer.root()
+SIGNERS = {"dc1": FEDERATION, "dc2": FEDERATION, "shop1": Signer.root(), "shop2": Signer.root()}
+SSH = CalledService("ssh")
+_NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+NOBODY = {"Node": {"Address": "127.0.0.1"}, "Service": {"Port": 1}}
+"""An instance at which nothing listens."""
+CRITICAL = NOBODY | {"Checks": [{"Name": "port 22", "Status": "critical"}]}
+
+
+async def greet(stream: PushStream) -> None:
+    await stream.write(b"hello")
+    await stream.write_eof()
+    while await stream.read():
+        pass
+
+
+class Mesh:
+    """An agent in dc1, and one port that is both its gateway and the service behind it."""
+
+    def __init__(self, agent: Agent, output: Path) -> None:
+        self.agent = agent
+        self.output = output
+        self.leaf = FEDERATION.leaf("ssh")
+        self.application: Callable[[PushStream], Awaitable[None]] = greet
+        self.server = TcpServer(self._serve, name="ssh")
+        self.port = 0
+        self.selected_hints: list[str | None] = []
+        own = FEDERATION.leaf("admin")
+        branches = {name: SIGNERS[name].pem for name in ("shop1", "shop2")} | {"shop3": ""}
+        self.respond(
+            "agent/connect/ca/leaf/admin",
+            {
+                "CertPEM": own.cert_pem,
+                "PrivateKeyPEM": own.private_key_pem,
+                "Service": "admin",
+                "ServiceURI": f"{FEDERATION.trust.uri}/ns/default/dc/dc1/svc/admin",
+            },
+        )
+        roots = {"TrustDomain": FEDERATION.trust.host, "Roots": [{"RootCert": FEDERATION.pem}]}
+        self.respond("agent/connect/ca/roots", roots)
+        self.respond(
+            "agent/connect/ca/anchors", {"Certificates": FEDERATION.pem, "Branches": branches}
+        )
+        self.respond("connect/intentions/check", {"Allowed": True})
+        self.respond("health/connect/ssh", [NOBODY])
+        self.respond("catalog/services", {})
+        self.respond("catalog/datacenters", list(SIGNERS))
+
+    def respond(self, path: str, body: Any, status: int = 200) -> None:
+        self.agent.responses[f"/v1/{path}"] = (status, body)
+
+    def entry(self, **service: Any) -> dict[str, Any]:
+        return {"Node": {"Address": "127.0.0.1"}, "Service": {"Port": self.port, **service}}
+
+    def has_gateway(self, name: str = MESH_GATEWAY, *, federates: bool = True) -> None:
+        meta = {META_WAN_FEDERATION: "1"} if federates else {}
+        self.respond(f"health/service/{MESH_GATEWAY}", [])
+        self.respond(f"health/service/{name}", [self.entry(Kind=MESH_GATEWAY, Meta=meta)])
+        self.respond("catalog/services", {name: []})
+
+    def leads_to(self, first: str, *failover: str, mode: str = "") -> None:
+        targets = {
+            name: {"ID": name, "Service": "ssh", "Datacenter": name, "MeshGateway": {"Mode": mode}}
+            for name in (first, *failover)
+        }
+        node = {"Resolver": {"Target": first, "Failover": {"Targets": failover}}}
+        chain = {"StartNode": "start", "Nodes": {"start": node}, "Targets": targets}
+        self.respond("discovery-chain/ssh", {"Chain": chain})
+
+    def answers_as(self, datacenter: str, signer: str = "", service: str = "ssh") -> None:
+        self.leaf = SIGNERS[signer or datacenter].leaf(service, datacenter=datacenter)
+
+    async def call(self, callee: CalledService = SSH, input_path: str = os.devnull) -> str:
+        """Returns the output, or the error."""
+        files = os.open(input_path, os.O_RDONLY), os.open(self.output, _NEW_FILE)
+        try:
+            await SingleCall("admin", read_settings(), files).run(callee, 5)
+        except CommandError as error:
+            return str(error)
+        finally:
+            for descriptor in files:
+                os.close(descriptor)
+        return self.output.read_text()
+
+    async def _serve(self, stream: PushStream) -> None:
+        context = trust.server_context([FEDERATION.pem], verify=True)
+        trust.load_pair(context, self.leaf.cert_pem, self.leaf.private_key_pem)
+        context.set_alpn_protocols([datacenter_hint("dc1")])
+        with suppress(StreamError):
+            deadline = asyncio.get_running_loop().time() + 30
+            caller = await server_handshake(stream, context, deadline=deadline)
+            self.selected_hints.append(caller.peer.alpn)
+            await self.application(caller)
+            await caller.aclose()
+
+
+@pytest.fixture
+async def mesh(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> AsyncIterator[Mesh]:
+    with fake_agent(monkeypatch) as agent:
+        found = Mesh(agent, tmp_path / "output")
+        await found.server.start("127.0.0.1", 0)
+        found.port = found.server.address[1]
+        found.has_gateway()
+        yield found
+        await found.server.aclose()
+
+
+@pytest.mark.parametrize("called", ["dc2", "shop1"])
+async def test_only_the_named_service_of_the_called_site_under_its_own_root_is_believed(
+    mesh: Mesh, called: str
+) -> None:
+    mesh.leads_to(called)
+    sites = ("dc2", "shop1", "shop2")
+    for claimed, signer, service in (*product(sites, sites, ["ssh"]), (called, called, "till")):
+        mesh.answers_as(claimed, signer, service)
+        is_genuine = (claimed, signer, service) == (called, called, "ssh")
+        assert (await mesh.call() == "hello") == is_genuine, (claimed, signer, service)
+
+
+async def test_a_branch_without_a_published_root_is_not_called(mesh: Mesh) -> None:
+    mesh.leads_to("shop3")
+    mesh.answers_as("shop3", "dc1")
+    assert "shop3 has not published its root" in await mesh.call()
+
+
+async def test_the_plain_roots_count_only_if_the_servers_have_no_anchors(mesh: Mesh) -> None:
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    mesh.respond("agent/connect/ca/anchors", "No cluster leader", 500)
+    assert "Cannot get the roots" in await mesh.call()
+    mesh.respond("agent/connect/ca/anchors", "", 404)
+    assert await mesh.call() == "hello"
+    assert mesh.selected_hints == [datacenter_hint("dc1")]
+
+
+@pytest.mark.parametrize("mode", ["", "none", "local", "remote"])
+async def test_no_address_that_a_branch_has_chosen_is_dialled(mesh: Mesh, mode: str) -> None:
+    mesh.leads_to("shop1", mode=mode)
+    mesh.answers_as("shop1")
+    mesh.respond("health/connect/ssh", [mesh.entry()])
+    assert await mesh.call() == "hello"
+    mesh.respond(f"health/service/{MESH_GATEWAY}", [])
+    assert "dc1 has no healthy mesh gateway" in await mesh.call()
+
+
+async def test_the_query_of_a_branch_cannot_lead_elsewhere(mesh: Mesh) -> None:
+    result = {"Service": "ssh", "Datacenter": "dc2", "Nodes": [NOBODY]}
+    mesh.respond("query/near/execute", result)
+    mesh.answers_as("dc2")
+    assert await mesh.call(CalledService("near", "dc2", is_query=True)) == "hello"
+    assert "unknown CA" in await mesh.call(CalledService("near", "shop1", is_query=True))
+
+
+@pytest.mark.parametrize(
+    ("mode", "federates", "takes_gateway"),
+    [("", True, True), ("", False, False), ("local", False, True), ("none", True, False)],
+)
+async def test_without_a_mode_calls_take_the_gateways_if_the_servers_do(
+    mesh: Mesh, mode: str, federates: bool, takes_gateway: bool
+) -> None:
+    mesh.has_gateway("of-another-name", federates=federates)
+    mesh.leads_to("dc2", mode=mode)
+    mesh.answers_as("dc2")
+    assert (await mesh.call() == "hello") == takes_gateway
+
+
+async def test_the_mode_of_an_upstream_overrides_those_of_its_proxy_and_the_entries(
+    mesh: Mesh,
+) -> None:
+    upstreams = [
+        {"DestinationName": "ssh", "LocalBindPort": 1, "MeshGateway": {"Mode": mode}}
+        for mode in ("none", "")
+    ]
+    proxy = {"MeshGateway": {"Mode": "local"}, "Upstreams": upstreams}
+    config = from_registration(AgentService.from_raw({"Proxy": proxy}))
+    assert [upstream.gateway_mode for upstream in config.upstreams] == ["none", "local"]
+    mesh.leads_to("dc2")
+    await mesh.call(CalledService("ssh", gateway_mode="none"))
+    (request,) = (body for method, _, body, _ in mesh.agent.requests if method == "POST")
+    assert json.loads(request)["OverrideMeshGateway"] == {"Mode": "none"}
+
+
+async def test_calls_fail_over_unless_the_datacenter_is_named(mesh: Mesh) -> None:
+    mesh.leads_to("dc1", "dc2")
+    mesh.answers_as("dc2")
+    assert await mesh.call() == "hello"
+    assert "Cannot reach ssh in dc1" in await mesh.call(CalledService("ssh", "dc1", is_pinned=True))
+
+
+async def test_a_named_site_is_called_without_asking_its_servers(mesh: Mesh) -> None:
+    mesh.leads_to("shop1")
+    mesh.answers_as("shop1")
+    mesh.respond("health/connect/ssh", [CRITICAL])
+    assert await mesh.call(CalledService("ssh", "shop1", is_pinned=True)) == "hello"
+    assert not [target for _, target, *_ in mesh.agent.requests if "?dc=shop1" in target]
+    assert 'The check "port 22" is critical' in await mesh.call()
+    mesh.respond("health/connect/ssh", "rpc error", 500)
+    assert await mesh.call() == "hello"
+
+
+@pytest.mark.parametrize(
+    ("datacenter", "path", "status", "body", "cause"),
+    [
+        ("shop1", "connect/intentions/check", 200, {}, "intention create dc:dc1/admin ssh"),
+        ("shop1", "health/connect/ssh", 200, [CRITICAL], 'check "port 22" is critical'),
+        ("shop2", "health/connect/ssh", 200, [], "catalog services -datacenter shop2"),
+        ("shop2", "health/connect/ssh", 500, "rpc error", "shop2 does not respond"),
+        ("shop9", "health/connect/ssh", 500, "No path", "no datacenter of this name"),
+        ("shop1", "agent/connect/ca/leaf/admin", 403, "Denied", "-service-identity admin"),
+    ],
+)
+async def test_a_failure_names_its_cause(
+    mesh: Mesh, datacenter: str, path: str, status: int, body: Any, cause: str
+) -> None:
+    async def say_nothing(_stream: PushStream) -> None:
+        pass
+
+    mesh.application = say_nothing
+    mesh.leads_to(datacenter)
+    mesh.answers_as("shop1")
+    mesh.respond(path, body, status)
+    assert cause in await mesh.call(CalledService("ssh", datacenter, is_pinned=True))
+
+
+async def test_a_cut_connection_and_unreadable_input_are_errors(mesh: Mesh, tmp_path: Path) -> None:
+    async def cut(stream: PushStream) -> None:
+        await stream.write(b"a part")
+        await stream.read()
+        stream.abort()
+
+    mesh.application = cut
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    assert "The connection to ssh in dc2 was lost" in await mesh.call()
+    assert "is a directory" in await mesh.call(input_path=str(tmp_path))
+
+
+@pytest.mark.slow
+async def test_the_input_continues_after_the_service_has_closed_its_side(mesh: Mesh) -> None:
+    received = asyncio.Future[bytes]()
+
+    async def listen(stream: PushStream) -> None:
+        await stream.write(b"hello")
+        await stream.write_eof()
+        chunks = [await stream.read()]
+        while chunks[-1]:
+            chunks.append(await stream.read())
+        received.set_result(b"".join(chunks))
+
+    def call(data: bytes) -> int:
+        ours, theirs = socket.socketpair()
+        command = [
+            sys.executable,
+            "-m",
+            "proconsul",
+            "connect",
+            "dial",
+            "-service=admin",
+            "ssh.dc2",
+        ]
+        with ours, theirs, subprocess.Popen(command, stdin=theirs, stdout=theirs) as process:
+            with ours.makefile("rb") as output:
+                assert output.read() == b"hello"
+            ours.sendall(data)
+            ours.shutdown(socket.SHUT_WR)
+            return process.wait()
+
+    mesh.application = listen
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    data = os.urandom(5_000_000)
+    assert await asyncio.to_thread(call, data) == 0
+    assert await received == data
+
+
+@pytest.mark.slow
+def test_the_command_loads_neither_config_entries_nor_x509() -> None:
+    script = "import sys, proconsul.cli.mesh.dial; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True)
+    assert "proconsul.net.tls" in loaded
+    for heavy in ("config_entries", "cryptography", "google.protobuf", "domain.catalog"):
+        assert heavy not in loaded
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("ssh.shop1", "-service is required"),
+        ("-service=a", "Name one service"),
+        ("-service=a ssh.", "neither SERVICE nor"),
+        ("-service=a .shop1", "neither SERVICE nor"),
+        ("-service=a -token-file=- ssh", "standard input goes to the service"),
+        ("-service=a -timeout=0s ssh", "must be positive"),
+    ],
+)
+def test_wrong_arguments_are_named(
+    arguments: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["connect", "dial", *arguments.split()]) == 1
+    assert message in capsys.readouterr().err
