@@ -1,7 +1,7 @@
 """Shows the console a large federation without agents.
 
 The matrix comes from the real collector and `LiveMatrix`, on the network model of `ManySites`. Services,
-machines and the history are invented to match it.
+machines, calls and the history are invented to match it.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -25,6 +26,23 @@ from tests.support.probe_report_support import wall
 from tests.support.virtual_time import VirtualTimeLoop
 
 URL = "http://127.0.0.1"
+_PLACES = {
+    "consul": "",
+    "navigation": "ship",
+    "orders": HUB,
+    "scanner": "shop",
+    "stock": "depot",
+    "till": "shop",
+    "vending": "kiosk",
+}
+"""How the names of the datacenters begin in which each service runs."""
+_UPSTREAMS = {
+    "navigation": "orders",
+    "scanner": "till",
+    "stock": "orders",
+    "till": "orders",
+    "vending": "orders",
+}
 
 
 def troubled(total: int) -> ManySites:
@@ -36,8 +54,16 @@ def troubled(total: int) -> ManySites:
     return sites
 
 
-def responses_about(sites: ManySites) -> dict[str, Any]:
-    """Returns the responses by their paths below `/v1/`."""
+def three_in_trouble() -> dict[str, Any]:
+    """Returns the responses about 100 sites. One is off, one has a dead till, and one an expired certificate."""
+    sites = ManySites(100, (HUB, "paris"))
+    sites.off = {"shop-047", *sorted(sites.ships)[::3]}
+    sites.expired = {"depot-083"}
+    return responses_about(sites, dead_till="shop-015")
+
+
+def responses_about(sites: ManySites, dead_till: str = "") -> dict[str, Any]:
+    """Returns the responses by their paths below `/v1/`. `dead_till` is a shop whose till is critical."""
     with ThreadPoolExecutor() as pool:  # Playwright has an event loop in this thread.
         matrix = pool.submit(_matrix, sites).result()
     report = {
@@ -60,7 +86,10 @@ def responses_about(sites: ManySites) -> dict[str, Any]:
         "catalog/datacenters": sites.names,
         "internal/federation/matrix": msgspec.to_builtins(report),
         "internal/federation/impact": {"Services": [], "Calls": [], "Gaps": []},
-        "internal/federation/services": _services(views),
+        "internal/federation/services": _services(views, dead_till),
+        "internal/federation/findings": _findings(views, dead_till),
+        "internal/federation/calls": {"Calls": _calls(views, dead_till), "Gaps": []},
+        "internal/mesh/traffic": _traffic(_calls(views, dead_till)),
         "internal/federation/history": _history(views),
         "operator/machines": {"Managed": True, "Complete": True, "Machines": machines},
     }
@@ -94,12 +123,13 @@ def _ago(minutes: float) -> str | None:
     return rfc3339(time.time() - 60 * minutes)
 
 
-def _services(views: dict[str, str]) -> dict[str, Any]:
-    prefixes = {"consul": "", "navigation": "ship", "orders": HUB, "stock": "depot", "till": "shop"}
+def _services(views: dict[str, str], dead_till: str) -> dict[str, Any]:
     rows = []
-    for service, prefix in prefixes.items():
+    for service, prefix in _PLACES.items():
         places = [name for name in views if name.startswith(prefix)]
         live = {name: [1, 0, 0] for name in places if views[name] == "live"}
+        if service == "till" and dead_till:
+            live[dead_till] = [0, 0, 1]
         unknown = [name for name in places if name not in live]
         common = {"Kind": "", "InMesh": bool(prefix), "Tags": [], "Drained": {}}
         rows.append({"Name": service, "Instances": live, "Unknown": unknown, **common})
@@ -107,6 +137,82 @@ def _services(views: dict[str, str]) -> dict[str, Any]:
         {"Name": name, "Status": view.replace("live", "ok")} for name, view in views.items()
     ]
     return {"Datacenters": contacts, "Services": rows}
+
+
+def _findings(views: dict[str, str], dead_till: str) -> dict[str, Any]:
+    rows = []
+    for name, view in sorted(views.items()):
+        found = []
+        if view != "live":
+            found = [("offline", "note") if view == "offline" else ("site-silent", "critical")]
+        elif name == dead_till:
+            found = [("service-down", "critical")]
+        findings = [
+            {
+                "Cause": c,
+                "Severity": s,
+                "Datacenter": name,
+                "Part": "services" if view == "live" else "",
+                "Kind": "service",
+                "Name": "till",
+                "Reason": "till has no healthy instance in x",
+                "Steps": [],
+            }
+            for c, s in found
+        ]
+        severity = findings[0]["Severity"] if findings else None
+        rows.append(
+            {"Name": name, "Reports": view == "live", "Severity": severity, "Findings": findings}
+        )
+    return {"Datacenter": HUB, "Sites": rows}
+
+
+def _calls(views: dict[str, str], dead_till: str) -> list[dict[str, Any]]:
+    calls = []
+    for (source, destination), name in product(_UPSTREAMS.items(), views):
+        if views[name] == "live" and name.startswith(_PLACES[source]):
+            is_dead = (destination, name) == ("till", dead_till)
+            target = {
+                "Service": destination,
+                "Datacenter": HUB if destination == "orders" else name,
+                "Healthy": int(not is_dead),
+                "Role": "skipped" if is_dead else "used",
+                "Failover": False,
+                "Decision": "allow",
+            }
+            calls.append(
+                {
+                    "Source": source,
+                    "Datacenter": name,
+                    "Destination": destination,
+                    "Targets": [target],
+                }
+            )
+    return calls
+
+
+def _traffic(calls: list[dict[str, Any]]) -> dict[str, Any]:
+    """Every seventh call is idle, and the others have different rates."""
+    measured = [{"Service": call["Source"], "Datacenter": call["Datacenter"]} for call in calls]
+    rows = []
+    for number, call in enumerate(calls):
+        (target,) = call["Targets"]
+        if rate := number % 7 if target["Healthy"] else 3:
+            rows.append(
+                {
+                    "Source": call["Source"],
+                    "SourceDatacenter": call["Datacenter"],
+                    "Destination": target["Service"],
+                    "DestinationDatacenter": target["Datacenter"],
+                    "Protocol": "http",
+                    "Rate": rate,
+                    "Errors": 0 if target["Healthy"] else rate,
+                    "Rejected": 0,
+                    "P50": 10,
+                    "P95": 20 + number % 40,
+                }
+            )
+    return {"Calls": rows, "Measured": measured, "Gaps": []}
 
 
 def _machine(name: str, view: str) -> dict[str, Any]:

@@ -17,3 +17,8 @@ export interface Finding {
   Reason: string;
   Steps: Step[];
 }
+
+/** A site that does not report has one finding, which says why. */
+export interface SiteFindings {
+  Sites: { Name: string; Reports: boolean; Severity: string | null; Findings: Finding[] }[];
+}

@@ -63,4 +63,13 @@ export interface Edge {
   isFailover: boolean;
   /** It is missing if the call is idle, or if its caller was not measured. */
   measures?: Measures;
+  /** In a shared lane: the most urgent of the calls that this edge stands for. */
+  example?: Edge;
+}
+
+export interface Picture {
+  vertices: Vertex[];
+  edges: Edge[];
+  /** The datacenters from top to bottom, each with a remark or "". */
+  lanes: Map<string, string>;
 }

@@ -118,7 +118,7 @@ function upstreamKey(from, name, isQuery) {
  * @param {Measures} b
  * @returns {Measures}
  */
-function combined(a, b) {
+export function combined(a, b) {
   return {
     Protocol: a.Protocol,
     Rate: a.Rate + b.Rate,

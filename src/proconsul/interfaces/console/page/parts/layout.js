@@ -30,6 +30,17 @@ export function card(name, content, tools) {
 }
 
 /**
+ * A card that shows only its name and its state until it is opened.
+ * @param {string} name
+ * @param {View} state
+ * @param {View} content
+ * @param {boolean} isOpen
+ */
+export function foldedCard(name, state, content, isOpen) {
+  return html`<details class="card" open=${isOpen}><summary><h2>${name}</h2>${state}</summary>${content}</details>`;
+}
+
+/**
  * A row of large figures.
  * @param {[label: string, value: View, tone?: Tone | false][]} entries
  */

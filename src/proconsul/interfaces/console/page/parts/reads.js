@@ -5,6 +5,7 @@ import { poll, watch } from "../lib/live.js";
 /** @import {Intention, Token} from "../../types/consul.js" */
 /** @import {ServiceList} from "../../types/inventory.js" */
 /** @import {Matrix, PeeringReport} from "../../types/federation.js" */
+/** @import {SiteFindings} from "../../types/finding.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 export const OPERATOR_READ = '`operator = "read"`';
@@ -31,6 +32,14 @@ export function ownTokenFeed() {
  */
 export function matrixFeed() {
   return poll("internal/federation/matrix", { index: 1 }, { wait: "5s" });
+}
+
+/**
+ * While this is polled, the server follows the sites, and answers from memory.
+ * @returns {Feed<SiteFindings>}
+ */
+export function findingsFeed() {
+  return poll("internal/federation/findings", { follow: 1 }, { everyMs: 3000 });
 }
 
 /** @param {string} dc @returns {Feed<PeeringReport>} */

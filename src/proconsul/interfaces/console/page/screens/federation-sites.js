@@ -1,6 +1,6 @@
 /** A large federation: a map that groups the datacenters by their state, and a list of them with their links. */
 
-import { count, duration, title } from "../lib/format.js";
+import { count, duration } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, linkWith, parameter } from "../lib/route.js";
 import { searchBox, searched, switcher } from "../parts/controls.js";
@@ -9,6 +9,7 @@ import { anchor } from "../parts/layout.js";
 import { table } from "../parts/table.js";
 import { linkText, roles } from "./federation-map.js";
 import { peersOf } from "./federation-peers.js";
+import { headline } from "./findings.js";
 
 /** @import {Datacenter, Link, Matrix} from "../../types/federation.js" */
 /** @import {Column} from "../parts/table.js" */
@@ -69,7 +70,8 @@ function square({ Name, State }, chosen) {
 }
 
 /**
- * Lists the datacenters, the worst first, with their links from and to one that is no spoke.
+ * Lists the datacenters, the worst first, with their links from and to one that is no spoke. Those without
+ * a problem appear only on request, or in a search.
  * @param {Matrix} matrix
  * @param {string} chosen
  */
@@ -82,9 +84,14 @@ export function siteList(matrix, chosen) {
   );
   const hasBadLink = (/** @type {Datacenter} */ { Name }) =>
     Number([inward, outward].some((links) => links.get(Name)?.Problem));
+  const needsAttention = (/** @type {Datacenter} */ site) =>
+    site.State !== "offline" && (site.State !== "works" || hasBadLink(site) > 0);
+  const wanted = parameter("state");
   const rows = groups
-    .filter(({ state }) => ["", state].includes(parameter("state")))
-    .flatMap(({ sites }) => sites.sort((a, b) => hasBadLink(b) - hasBadLink(a)));
+    .filter(({ state }) => ["", "all", state].includes(wanted))
+    .flatMap(({ sites }) => sites.sort((a, b) => hasBadLink(b) - hasBadLink(a)))
+    .filter((site) => wanted || parameter("q") || needsAttention(site));
+  const hidden = matrix.Datacenters.length - rows.length;
   /** @type {[string, string][]} */
   const states = groups.map(({ state, label, sites }) => [state, `${label} ${sites.length}`]);
   /** @type {Column<Datacenter>[]} */
@@ -104,10 +111,11 @@ export function siteList(matrix, chosen) {
     <section class="card">
       <header class="filters">
         ${searchBox("Search names, kinds and causes")}
-        ${switcher("State", "state", [["", "All"], ...states])}
+        ${switcher("State", "state", [["", parameter("q") ? "Matches" : "Problems"], ...states, ["all", "All"]])}
         <span class="muted" role="status">${count(rows.length, "datacenter")}</span>
       </header>
-      ${table("Datacenters", rows, columns)}
+      ${rows.length > 0 && table("Datacenters", rows, columns)}
+      ${!wanted && !parameter("q") && hidden > 0 && html`<p class="padded">${anchor(linkWith({ state: "all" }), `Show ${count(hidden, "datacenter")} without a problem`)}</p>`}
     </section>`;
 }
 
@@ -124,7 +132,7 @@ function kindOf(matrix, site) {
 /** @param {Datacenter} datacenter */
 function stateText({ State, Problem, LastSeenSeconds, Replication }) {
   if (State === "offline" && LastSeenSeconds !== null) return `Offline, last contact ${duration(LastSeenSeconds)} ago`;
-  if (Problem) return html`<span title=${Problem.Reason}>${title(Problem.Cause ?? State)}</span>`;
+  if (Problem) return html`<span title=${Problem.Reason}>${headline(Problem)}</span>`;
   const lag = Replication.reduce((sum, { LagRows }) => sum + (LagRows ?? 0), 0);
   return lag ? `Replication is ${count(lag, "row")} behind` : "Works";
 }

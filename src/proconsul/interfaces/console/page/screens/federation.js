@@ -1,16 +1,17 @@
-/** The federation: which datacenter reaches which, what fails and why, and how far replication lags. */
+/** The federation: what is wrong for applications, which datacenter reaches which, and why not. What works is folded. */
 
 import { count, duration, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, parameter } from "../lib/route.js";
 import { marked, status, toneOf } from "../parts/icons.js";
-import { anchor, card, figures, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
-import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
+import { anchor, card, figures, foldedCard, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
+import { findingsFeed, matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { causes } from "./causes.js";
 import { federationMap } from "./federation-map.js";
 import { peersOf } from "./federation-peers.js";
 import { linkCell, siteList, siteMap } from "./federation-sites.js";
+import { applications, findingsOf, otherFindings, withFindings } from "./findings.js";
 
 /** @import {Datacenter, Matrix, Replication} from "../../types/federation.js" */
 /** @import {View} from "../lib/html.js" */
@@ -26,18 +27,21 @@ const grids = new WeakMap();
 
 export function federation() {
   return [
-    heading("Federation", "All datacenters, and the links between their servers in each direction."),
+    heading("Federation", "What is wrong for applications, and the datacenters with their links."),
     answered(matrixFeed(), OPERATOR_READ, overview),
   ];
 }
 
 /** @param {Matrix} matrix */
 function overview(matrix) {
-  const all = matrix.Datacenters;
+  const findings = findingsFeed();
+  const judged = withFindings(matrix, findings.value);
+  const all = judged.Datacenters;
   const chosen = all.find(({ Name }) => Name === (parameter("dc") || matrix.Datacenter)) ?? all[0];
   const peers = peersOf(matrix);
   if (!grids.has(matrix)) grids.set(matrix, grid(matrix));
   return html`
+    ${applications(findings, matrix)}
     ${matrix.Omitted > 0 && notice("warn", `The map leaves out ${count(matrix.Omitted, "datacenter")}`)}
     ${figures([
       tally("Datacenters", all),
@@ -52,41 +56,49 @@ function overview(matrix) {
       ),
       ...(peers.length ? [tally("Peers", peers)] : []),
     ])}
-    ${all.length > RING_MAX ? manySites(matrix, chosen) : fewSites(matrix, chosen)}`;
+    ${all.length > RING_MAX ? manySites(judged, chosen) : fewSites(judged, chosen, grids.get(matrix))}
+    ${all.length > RING_MAX && grids.get(matrix)}`;
 }
 
-/** @param {Matrix} matrix @param {Datacenter} chosen */
-function fewSites(matrix, chosen) {
+/** @param {Matrix} matrix @param {Datacenter} chosen @param {View} roundTrips */
+function fewSites(matrix, chosen, roundTrips) {
   const all = matrix.Datacenters;
   const listed = all.filter((other) => other === chosen || (!parameter("dc") && all.length <= LISTED_MAX));
   return html`
     <div class="with-aside">
       <div class="stack">
         <div class="card canvas">${federationMap(matrix, chosen?.Name)}</div>
-        ${all.length > 1 && [grids.get(matrix), card("Replication lag", replication(all))]}
+        ${all.length > 1 && [roundTrips, replication(all)]}
       </div>
-      <div class="stack">${causes(matrix)}${listed.map((datacenter) => members(datacenter, matrix))}</div>
+      <div class="stack">
+        ${causes(matrix)}
+        ${otherFindings(findingsFeed().value, matrix)}
+        ${listed.map((datacenter) => members(datacenter, matrix))}
+      </div>
     </div>`;
 }
 
 /** @param {Matrix} matrix @param {Datacenter} chosen */
 function manySites(matrix, chosen) {
-  const { Problem } = chosen;
-  const problem = Problem && html`<div class="padded"><p>${prose(Problem.Reason)}</p>${remedy(Problem.Steps)}</div>`;
+  const { Problem, Name } = chosen;
+  const site = findingsFeed().value?.Sites.find((other) => other.Name === Name);
+  const isReported = site?.Reports && site.Findings.some(({ Cause }) => Cause === Problem?.Cause);
+  const problem =
+    Problem && !isReported && html`<div class="padded"><p>${prose(Problem.Reason)}</p>${remedy(Problem.Steps)}</div>`;
   return html`
     <div class="with-aside many-sites">
       <div class="card canvas">${siteMap(matrix, chosen.Name)}</div>
       <div class="stack" tabindex="0" role="group" aria-label="Causes">
         ${parameter("dc") && members(chosen, matrix, problem)}
         ${causes(matrix, matrix.Causes.length > 1 ? 0 : 1)}
+        ${otherFindings(findingsFeed().value, matrix)}
       </div>
     </div>
-    ${siteList(matrix, chosen.Name)}
-    ${grids.get(matrix)}`;
+    ${siteList(matrix, chosen.Name)}`;
 }
 
 /** @param {Datacenter} datacenter @param {Matrix} matrix @param {View} [problem] */
-function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches, OutboundOnly }, problem) {
+function members({ Name, State, View, LastSeenSeconds, Servers, Gateways }, { Branches, OutboundOnly }, problem) {
   const rows = [
     ...Servers.toSorted((a, b) => a.Node.localeCompare(b.Node)).map((server) => ({
       ...server,
@@ -101,6 +113,7 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches,
     ${View === "offline" ? note(`${Name} is offline, which is no fault. ${age}`) : problem}
     ${hasTunnels && note(`${Name} is outbound-only. Calls reach it through its tunnels to the relays.`)}
     ${Branches?.includes(Name) && note(`${Name} is a branch. It reports only on itself and its links.`)}
+    ${parameter("dc") && findingsOf(findingsFeed().value, Name)}
     <ul class="rows">
       ${rows.map(
         (row) => html`
@@ -113,7 +126,11 @@ function members({ Name, View, LastSeenSeconds, Servers, Gateways }, { Branches,
         </li>`,
       )}
     </ul>`;
-  return card(Name, content, anchor(link("what-if", { datacenter: Name }), "What if it is gone?"));
+  const whatIf = anchor(link("what-if", { datacenter: Name }), "What if it is gone?");
+  if (parameter("dc") || [State, ...rows.map((row) => row.State)].some((state) => state !== "works"))
+    return card(Name, content, whatIf);
+  const amounts = `${count(Servers.length, "server")}, ${count(Gateways.length, "gateway")}`;
+  return foldedCard(Name, marked("works", amounts), [content, html`<p class="padded">${whatIf}</p>`], false);
 }
 
 /** @param {Matrix} matrix */
@@ -122,24 +139,40 @@ function grid(matrix) {
   const names = all.length > RING_MAX ? all.filter((name) => !matrix.Spokes?.includes(name)) : all;
   if (names.length < 2 || names.length > GRID_MAX) return "";
   const links = new Map(matrix.Links.map((route) => [`${route.From} ${route.To}`, route]));
-  return card(
-    "Round trips",
-    crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`))),
+  const faulty = matrix.Links.filter(
+    ({ From, To, State }) => names.includes(From) && names.includes(To) && !["works", "offline"].includes(State),
   );
+  const state = faulty.length
+    ? `${count(faulty.length, "link")} with a problem`
+    : status("good", "No link has a problem");
+  const cells = crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`)));
+  return foldedCard("Round trips", state, cells, faulty.length > 0);
 }
 
-/** @param {Datacenter[]} all */
+/**
+ * Shows only the datacenters and kinds that are not up to date. If there are none, the whole table is folded.
+ * @param {Datacenter[]} all
+ */
 function replication(all) {
-  const secondaries = new Map(all.filter((dc) => dc.Replication.length).map((dc) => [dc.Name, dc]));
-  if (!secondaries.size) return note("No datacenter reports replication.");
-  const kinds = new Set(all.flatMap((dc) => dc.Replication.map(({ Kind }) => title(Kind))));
-  return crossTable("Kind", [...kinds], [...secondaries.keys()], (kind, name) => {
-    const datacenter = secondaries.get(name);
+  const secondaries = all.filter((dc) => dc.Replication.length);
+  if (!secondaries.length)
+    return foldedCard("Replication lag", "Not reported", note("No datacenter reports replication."), false);
+  const behind = (/** @type {Datacenter} */ dc) =>
+    dc.Replication.filter(({ State, LagRows }) => dc.View !== "live" || State !== "works" || LagRows);
+  const lagging = secondaries.filter((dc) => behind(dc).length);
+  const shown = new Map((lagging.length ? lagging : secondaries).map((dc) => [dc.Name, dc]));
+  const rows = [...shown.values()].flatMap((dc) => (lagging.length ? behind(dc) : dc.Replication));
+  const kinds = new Set(rows.map(({ Kind }) => title(Kind)));
+  const cells = crossTable("Kind", [...kinds], [...shown.keys()], (kind, name) => {
+    const datacenter = shown.get(name);
     const found = datacenter?.Replication.find(({ Kind }) => title(Kind) === kind);
     if (!found) return html`<span class="muted">Not enabled</span>`;
     if (datacenter?.View === "live") return status(found.LagRows ? "warn" : toneOf(found.State), lagText(found));
     return status("unknown", `No report for ${duration(datacenter?.AgeSeconds ?? 0)}`);
   });
+  const current = `Up to date in ${secondaries.length - lagging.length} of ${count(secondaries.length, "datacenter")}`;
+  const isOpen = lagging.some(({ View }) => View !== "offline");
+  return foldedCard("Replication lag", status(lagging.length ? "unknown" : "good", current), cells, isOpen);
 }
 
 /** @param {Replication} kind */

@@ -7,7 +7,7 @@ import { link, linkWith, parameter } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
 import { mayOpen } from "../parts/permissions.js";
 
-/** @import {Edge, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Picture, Vertex} from "../../types/traffic.js" */
 /** @import {Box} from "../lib/layered-layout.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
@@ -54,17 +54,14 @@ export function stateOf(edge) {
 }
 
 /** @param {Edge} edge */
-export function testLink({ from, upstream }) {
+export function testLink(edge) {
+  const { from, upstream } = edge.example ?? edge;
   if (!mayOpen("path-test")) return undefined;
   return link("path-test", { from: `service:${from.service}@${from.datacenter}`, to: `service:${upstream}` });
 }
 
-/**
- * @param {Vertex[]} vertices
- * @param {Edge[]} edges
- * @param {Map<string, string>} lanes The datacenters from top to bottom, each with a remark or "".
- */
-export function drawing(vertices, edges, lanes) {
+/** @param {Picture} picture */
+export function drawing({ vertices, edges, lanes }) {
   const available = document.querySelector("main > div")?.clientWidth ?? 0;
   const layout = layOut(vertices, edges, [...lanes.keys()], available);
   const rateMax = Math.max(...edges.map(({ measures }) => measures?.Rate ?? 0)) || 1;

@@ -1,5 +1,6 @@
 /** The calls between the services of all datacenters, with their rates, errors and latency. */
 
+import { withSharedLanes } from "../lib/alike-sites.js";
 import { bytes, count, milliseconds, number, rounded } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
@@ -18,7 +19,7 @@ import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.
 
 /** @import {Call, ServiceList} from "../../types/inventory.js" */
 /** @import {Finding} from "../../types/finding.js" */
-/** @import {Edge, Measures, Sample, TrafficReport, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Measures, Picture, Sample, TrafficReport, Vertex} from "../../types/traffic.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Column} from "../parts/table.js" */
 /** @typedef {TrafficReport | Sample[]} Metrics The present from the agents, or the past from Prometheus. */
@@ -40,9 +41,6 @@ const GUIDE = "The guide “See the traffic between services” (`docs/how-to/tr
 
 /** @type {{inputs: unknown[], calls: Call[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
 let latest;
-
-/** Silent datacenters get an empty lane only while there are fewer lanes than this. */
-const EMPTY_LANES_MAX = 12;
 
 export function traffic() {
   const focus = parameter("service");
@@ -215,7 +213,12 @@ function content(graph, list) {
     ? "Labels give requests per second and the 95th percentile of latency. Dashed lines have no measured traffic."
     : "Lines are the configured upstreams.";
   const hint = mayOpen("path-test") ? " A click on a line tests its path." : "";
-  const cut = `The graph has the ${DRAWN_MAX} worst and busiest of ${number(edges.length)} calls.`;
+  const whole = pictureOf(graph, edges, list);
+  const isShared = whole.edges.length < edges.length;
+  const sharing = isShared
+    ? " Sites with the same services, calls and faults share a lane, with the sum of their rates."
+    : "";
+  const cut = `The graph has the ${DRAWN_MAX} worst and busiest of ${number(whole.edges.length)} lines.`;
   return html`
     ${hasMetrics && totals(edges)}
     <section class="card">
@@ -229,32 +232,62 @@ function content(graph, list) {
         ${sitePicker("in", [["", "All datacenters"], ...list.Datacenters.map(({ Name }) => Name)])}
         <span class="muted" role="status">${count(edges.length, "call")}</span>
       </header>
-      ${edges.length > DRAWN_MAX && note(`${cut} Search or choose a service to see others. The table has all.`)}
-      ${edges.length > 0 && picture(graph, edges.slice(0, DRAWN_MAX), list)}
-      ${note(edges.length ? legend + hint : "No call matches.")}
+      ${whole.edges.length > DRAWN_MAX && note(`${cut} Search or choose a service to see others. The table has all.`)}
+      ${edges.length > 0 && drawing(mostUrgent(whole))}
+      ${note(edges.length ? legend + sharing + hint : "No call matches.")}
     </section>
     ${edges.length > 0 && card("Calls", callTable(edges, hasMetrics))}`;
 }
 
-/** @param {ServiceGraph} graph @param {Edge[]} edges @param {ServiceList} list */
-function picture(graph, edges, { Datacenters }) {
-  edges.sort((a, b) => a.id.localeCompare(b.id)); // The layout must not change with the rates.
+/**
+ * Returns all these calls, the datacenters that do not respond, and their services. Alike sites are merged.
+ * @param {ServiceGraph} graph
+ * @param {Edge[]} edges
+ * @param {ServiceList} list
+ */
+function pictureOf(graph, edges, { Datacenters }) {
   const ends = edges.flatMap(({ from, to }) => [from, to]);
   const isShown = (/** @type {string} */ datacenter) => ["", datacenter].includes(parameter("in"));
-  const unknown = ends
-    .flatMap(({ service }) => graph.placesOf(service))
+  const unknown = [...new Set(ends.map(({ service }) => service))]
+    .flatMap((service) => graph.placesOf(service))
     .filter(({ health, datacenter }) => health === "unknown" && isShown(datacenter));
   const vertices = [...new Set([...ends, ...unknown])];
   const here = agentFeed().value?.Datacenter;
-  const names = vertices.map(({ datacenter }) => datacenter);
+  const names = [...new Set(vertices.map(({ datacenter }) => datacenter))];
   const rank = (/** @type {string} */ name) => Number(name.endsWith(PEER)) - Number(name === here);
   names.sort((a, b) => rank(a) - rank(b) || a.localeCompare(b));
   const lanes = new Map(names.map((name) => [name, ""]));
   for (const { Name, Status } of Datacenters) {
-    const getsEmptyLane = isShown(Name) && Status !== "offline" && lanes.size < EMPTY_LANES_MAX;
-    if (Status !== "ok" && (getsEmptyLane || lanes.has(Name))) lanes.set(Name, Status);
+    if (Status !== "ok" && (lanes.has(Name) || (isShown(Name) && Status !== "offline"))) lanes.set(Name, Status);
   }
-  return drawing(vertices, edges, lanes);
+  return withSharedLanes({ vertices, edges, lanes }, faultOf, (name) => rank(name) !== 0);
+}
+
+/**
+ * Returns what distinguishes a call from a healthy one. Idle calls are alike, or lanes would split all the time.
+ * @param {Edge} edge
+ */
+function faultOf(edge) {
+  const [tone] = stateOf(edge);
+  return JSON.stringify([["bad", "warn"].includes(tone) && tone, edge.isDenied, edge.isFailover, edge.role]);
+}
+
+/**
+ * Returns the part of a picture that can be read.
+ * @param {Picture} picture
+ * @returns {Picture}
+ */
+function mostUrgent(picture) {
+  const edges = picture.edges.toSorted(byUrgency).slice(0, DRAWN_MAX);
+  edges.sort((a, b) => a.id.localeCompare(b.id)); // The layout must not change with the rates.
+  const ends = new Set(edges.flatMap(({ from, to }) => [from, to]));
+  const services = new Set([...ends].map(({ service }) => service));
+  const vertices = picture.vertices
+    .filter((vertex) => ends.has(vertex) || (vertex.health === "unknown" && services.has(vertex.service)))
+    .sort((a, b) => a.id.localeCompare(b.id));
+  const used = new Set(vertices.map(({ datacenter }) => datacenter));
+  const lanes = new Map([...picture.lanes].filter(([name, remark]) => remark || used.has(name)));
+  return { vertices, edges, lanes };
 }
 
 /** @param {Edge[]} edges */
