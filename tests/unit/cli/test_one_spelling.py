@@ -134,6 +134,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
         ("federation test dc1 dc2", "mesh why dc:dc1 dc:dc2"),
         ("federation test server:s1@dc2 dc1", "mesh why server:s1@dc2 dc:dc1"),
         ("federation test service:web service:api@dc2", "mesh why web service:api@dc2"),
+        ("federation test service:till@shop7 1234", "mesh why dc:shop7/till dc:1234"),
         ("federation relays -spoke dc2,DC3", "federation site -spoke dc2 dc3"),
         ("federation relays -no-spoke dc2", "federation site -spoke=false dc2"),
         (

@@ -29,7 +29,7 @@ _VERDICTS = {
 }
 """The exit status and the sentence for each verdict."""
 _PLACE_FLAGS = ("upstream-datacenter", "peer", "source-peer")
-_PLACE = re.compile(r"(dc|server|service):(?!\d{4,5}$)")
+_PLACE = re.compile(r"dc:|(server|service):(?!\d{4,5}$)")
 """The beginning of an end of the path test. `server:8080` is an upstream with its port."""
 _ROLES = {
     "skipped": " (calls fail over to a later path)",
@@ -110,7 +110,10 @@ def _two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
 
 def _path_end(end: str) -> str:
     """Returns an end as the API's path test expects it, in which a plain name is a datacenter."""
-    return end.removeprefix("dc:") if _PLACE.match(end) else f"service:{end}"
+    if not end.startswith("dc:"):
+        return end if _PLACE.match(end) else f"service:{end}"
+    datacenter, slash, service = end.removeprefix("dc:").partition("/")  # as in intentions
+    return f"service:{service}@{datacenter}" if slash else datacenter
 
 
 def _test_path(parsed: Parsed, source: str, destination: str) -> int:
