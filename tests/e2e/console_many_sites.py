@@ -18,6 +18,10 @@ from playwright.sync_api import Page, Route
 
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.matrix import Matrix
+from proconsul.diagnostics.sites.outages import Outage
+from proconsul.domain.diagnosis.causes import routes, services
+from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.site_report import DownService, FailedPart, FindingsReport, SiteFindings
 from proconsul.interfaces.console.files import PAGE
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import rfc3339
@@ -139,32 +143,19 @@ def _services(views: dict[str, str], dead_till: str) -> dict[str, Any]:
     return {"Datacenters": contacts, "Services": rows}
 
 
-def _findings(views: dict[str, str], dead_till: str) -> dict[str, Any]:
+def _findings(views: dict[str, str], dead_till: str) -> object:
     rows = []
     for name, view in sorted(views.items()):
         found = []
         if view != "live":
-            found = [("offline", "note") if view == "offline" else ("site-silent", "critical")]
+            cause = routes.OFFLINE if view == "offline" else routes.SITE_SILENT
+            found.append(cause.found(f"{name} does not respond", datacenter=name))
         elif name == dead_till:
-            found = [("service-down", "critical")]
-        findings = [
-            {
-                "Cause": c,
-                "Severity": s,
-                "Datacenter": name,
-                "Part": "services" if view == "live" else "",
-                "Kind": "service",
-                "Name": "till",
-                "Reason": "till has no healthy instance in x",
-                "Steps": [],
-            }
-            for c, s in found
-        ]
-        severity = findings[0]["Severity"] if findings else None
-        rows.append(
-            {"Name": name, "Reports": view == "live", "Severity": severity, "Findings": findings}
-        )
-    return {"Datacenter": HUB, "Sites": rows}
+            down = DownService(name="till", node="s1", instances=1, part=FailedPart.APPLICATION)
+            found.append(Outage(services.DOWN, name, "till", down, name, "scanner").finding(lambda *_: True))
+        severity = found[0].severity if found else None
+        rows.append(SiteFindings(name, view == "live", severity, tuple(map(FindingRow.of, found))))
+    return msgspec.to_builtins(FindingsReport(HUB, tuple(rows)))
 
 
 def _calls(views: dict[str, str], dead_till: str) -> list[dict[str, Any]]:

@@ -59,6 +59,6 @@ def test_three_of_100_sites_in_trouble_fit_the_first_screen_and_the_others_share
         console.visit("traffic")
         lanes = page.locator(".swimlane")
         expect(lanes.filter(has_text="shop-004 and 55 alike sites")).to_have_count(1)
-        expect(page.get_by_label("till in shop-015: 1 of 1 critical")).to_be_visible()
+        expect(page.get_by_label("till in shop-015: 1 of 1 critical")).to_be_in_viewport()
         assert lanes.count() <= 10
         assert page.evaluate(VIOLATIONS) == []

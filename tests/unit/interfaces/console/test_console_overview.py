@@ -110,7 +110,7 @@ def test_the_applications_are_green_only_if_every_site_that_is_online_has_report
         (view("works", silent), "unknown", "The services of shop are not known"),
         (view("works"), "unknown", "The services of shop are not known"),
         (view("works", {**shop, "Findings": [down]}), "bad", "till is down in shop"),
-        (view("fails", silent, causes=[cut]), "bad", "Calls between datacenters fail at"),
+        (view("fails", silent, causes=[cut]), "bad", "links are broken at"),
         ([{"error": {"message": "no"}, "value": {"Sites": []}}, {}], "unknown", "It is not known"),
     ]
     shown = evaluate(OVERVIEW, [case for case, _, _ in expected])

@@ -139,14 +139,12 @@ function grid(matrix) {
   const names = all.length > RING_MAX ? all.filter((name) => !matrix.Spokes?.includes(name)) : all;
   if (names.length < 2 || names.length > GRID_MAX) return "";
   const links = new Map(matrix.Links.map((route) => [`${route.From} ${route.To}`, route]));
-  const faulty = matrix.Links.filter(
-    ({ From, To, State }) => names.includes(From) && names.includes(To) && !["works", "offline"].includes(State),
-  );
-  const state = faulty.length
-    ? `${count(faulty.length, "link")} with a problem`
-    : status("good", "No link has a problem");
+  const shown = matrix.Links.filter(({ From, To }) => names.includes(From) && names.includes(To));
+  const faulty = shown.filter(({ State }) => !["works", "offline"].includes(State));
+  const working = shown.filter(({ State }) => State === "works");
+  const state = status(faulty.length ? "unknown" : "good", `${working.length} of ${count(shown.length, "link")} work`);
   const cells = crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`)));
-  return foldedCard("Round trips", state, cells, faulty.length > 0);
+  return foldedCard(names.length < all.length ? "Round trips, without the spokes" : "Round trips", state, cells, faulty.length > 0);
 }
 
 /**

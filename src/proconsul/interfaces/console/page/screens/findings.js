@@ -1,6 +1,6 @@
 /** What the sites find out about themselves: the faults of their applications, and all other findings. */
 
-import { count, sentence, someNames, title } from "../lib/format.js";
+import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
 import { marked } from "../parts/icons.js";
@@ -16,7 +16,7 @@ const WORST_FIRST = ["critical", "unknown", "warning", "note"];
 /** @type {Record<string, string>} What a cause means for the service that it names. */
 const EFFECTS = {
   "service-down": "is down",
-  "service-missing": "is called but not registered",
+  "service-missing": "has no instance for its callers",
   "service-failed-over": "has failed over",
   "service-unhealthy": "has no healthy instance",
 };
@@ -46,7 +46,7 @@ export function applications({ value, error }, matrix) {
   );
   const rows = [
     groups(failing, 1),
-    explained.size > 0 && siteRow("critical", "Calls between datacenters fail at", [...explained]),
+    explained.size > 0 && siteRow("critical", "Calls may fail, because links are broken at", [...explained]),
     unchecked.length > 0 && siteRow("unknown", "The services are not known in", unchecked),
     groups(others, 0),
   ];
@@ -102,8 +102,9 @@ export function withFindings(matrix, report) {
  * Returns "till is down" or "Disk low".
  * @param {Finding} finding
  */
-export function headline({ Cause, Name }) {
-  return Object.hasOwn(EFFECTS, Cause) ? `${Name || "A service"} ${EFFECTS[Cause]}` : title(Cause);
+export function headline({ Cause, Kind, Name }) {
+  if (Object.hasOwn(EFFECTS, Cause)) return `${Name || "A service"} ${EFFECTS[Cause]}`;
+  return Kind === "service" && Name ? `${title(Cause)}: ${Name}` : title(Cause);
 }
 
 /**
@@ -130,7 +131,7 @@ function groupView(key, group, isOpen) {
   return html`
     <details key=${key} class="finding" open=${isOpen}>
       <summary>${marked(Severity, `${headline(first)} in ${someNames(sites, 3)}`)}</summary>
-      <p>${sites.length > 1 && html`<b>${Datacenter}: </b>`}${prose(isService ? Reason : sentence(Reason))}</p>
+      <p>${sites.length > 1 && html`<b>${Datacenter}: </b>`}${prose(Reason)}</p>
       ${remedy(Steps)}
       ${sites.length > 1 && html`<p>${siteLinks(sites)}</p>`}
       ${

@@ -26,6 +26,8 @@ import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.
 
 /** More edges cannot be read in one picture. The table has all of them. */
 const DRAWN_MAX = 30;
+/** With more datacenters, the lanes with faults come first, so that they fit the screen. */
+const SORTED_BY_NAME_MAX = 5;
 const CALLS_EVERY_MS = 10_000;
 /** Older figures, such as those of an earlier visit, are not shown. */
 const AGE_MAX_MS = 30_000;
@@ -260,7 +262,13 @@ function pictureOf(graph, edges, { Datacenters }) {
   for (const { Name, Status } of Datacenters) {
     if (Status !== "ok" && (lanes.has(Name) || (isShown(Name) && Status !== "offline"))) lanes.set(Name, Status);
   }
-  return withSharedLanes({ vertices, edges, lanes }, faultOf, (name) => rank(name) !== 0);
+  const merged = withSharedLanes({ vertices, edges, lanes }, faultOf, (name) => rank(name) !== 0);
+  if (lanes.size <= SORTED_BY_NAME_MAX) return merged;
+  const faulty = new Set(merged.edges.filter(isProblem).map(({ from }) => from.datacenter));
+  /** @param {[string, string]} lane */
+  const urgency = ([name, remark]) => (remark === "offline" ? 3 : remark ? 1 : faulty.has(name) ? 0 : 2);
+  const sorted = [...merged.lanes].sort((a, b) => rank(a[0]) - rank(b[0]) || urgency(a) - urgency(b));
+  return { ...merged, lanes: new Map(sorted) };
 }
 
 /**
