@@ -21,7 +21,12 @@ from proconsul.diagnostics.overview.matrix import Matrix
 from proconsul.diagnostics.sites.outages import Outage
 from proconsul.domain.diagnosis.causes import routes, services
 from proconsul.domain.diagnosis.findings import FindingRow
-from proconsul.domain.diagnosis.site_report import DownService, FailedPart, FindingsReport, SiteFindings
+from proconsul.domain.diagnosis.site_report import (
+    DownService,
+    FailedPart,
+    FindingsReport,
+    SiteFindings,
+)
 from proconsul.interfaces.console.files import PAGE
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.clock import rfc3339
@@ -59,9 +64,10 @@ def troubled(total: int) -> ManySites:
 
 
 def three_in_trouble() -> dict[str, Any]:
-    """Returns the responses about 100 sites. One is off, one has a dead till, and one an expired certificate."""
+    """Returns the responses about 100 sites: one is off, one has a dead till, one an old certificate."""
     sites = ManySites(100, (HUB, "paris"))
     sites.off = {"shop-047", *sorted(sites.ships)[::3]}
+    sites.silent = {"shop-047"}
     sites.expired = {"depot-083"}
     return responses_about(sites, dead_till="shop-015")
 
@@ -152,7 +158,9 @@ def _findings(views: dict[str, str], dead_till: str) -> object:
             found.append(cause.found(f"{name} does not respond", datacenter=name))
         elif name == dead_till:
             down = DownService(name="till", node="s1", instances=1, part=FailedPart.APPLICATION)
-            found.append(Outage(services.DOWN, name, "till", down, name, "scanner").finding(lambda *_: True))
+            found.append(
+                Outage(services.DOWN, name, "till", down, name, "scanner").finding(lambda *_: True)
+            )
         severity = found[0].severity if found else None
         rows.append(SiteFindings(name, view == "live", severity, tuple(map(FindingRow.of, found))))
     return msgspec.to_builtins(FindingsReport(HUB, tuple(rows)))

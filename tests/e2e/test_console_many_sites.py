@@ -22,6 +22,8 @@ def test_the_faults_of_200_datacenters_come_first_and_each_site_can_be_found() -
         expect(page.locator(".site-map a")).to_have_count(200)
         expect(page.locator(".cause")).to_have_count(4)
         expect(page.locator(".site-group").first).to_contain_text("4 failing")
+        expect(console.row("ship-000")).to_have_count(0)
+        page.get_by_role("searchbox").fill("ship-000")
         expect(console.row("ship-000")).to_contain_text("Offline, last contact")
         page.evaluate(peers.axe().read_text())
         assert page.evaluate(VIOLATIONS) == []

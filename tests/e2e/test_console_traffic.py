@@ -105,6 +105,10 @@ def test_a_service_that_runs_elsewhere_has_live_figures_and_no_colour(console: C
     )
     expect(console.page.locator(".graph .site")).to_have_count(2)
     nothing_is_coloured(console)
+    console.visit("federation")
+    console.shows("Every called service has a healthy instanceChecked in 2 datacenters.")
+    expect(console.page.get_by_text("Up to date in 1 of 1 datacenter")).to_be_visible()
+    expect(console.page.get_by_text("Up to date", exact=True).first).to_be_hidden()
 
 
 def test_a_gap_shows_one_step_to_copy_and_folds_the_rest(console: Console) -> None:
@@ -245,6 +249,9 @@ def test_a_failure_and_a_loss_are_coloured_but_a_drain_is_not(console: Console, 
     remote.kill()
     shows("api dc2", Errors="100%")
     expect(console.page.locator(".graph .site")).to_have_count(2)
+    console.visit("federation")
+    expect(console.page.locator("main .card summary").first).to_contain_text("api is down in dc2")
+    console.visit("traffic")
 
     mesh.remove(remote)
     expect(console.page.locator(".site.bad").first).to_contain_text("No instance")

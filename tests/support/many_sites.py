@@ -58,6 +58,8 @@ class ManySites:
         self.topology = Topology(1, relays, tuple(spokes))
         self.roles = Roles(relaying=self.topology, reachabilities=declared)
         self.off: set[str] = set()
+        self.silent: set[str] = set()
+        """Of those that are off, these count as switched off, since no call has come from them either."""
         self.closed: set[str] = set()
         """These call out, but cannot be called."""
         self.expired: set[str] = set()
@@ -114,6 +116,7 @@ class ManySites:
             often_offline=frozenset(self.ships),
             unresponsive={name for name in pinged if not self.next_hop(here, name)},
             last_seen=self._last_seen(),
+            silent_since=lambda name: self._last_seen()[name] if name in self.silent else None,
         )
         servers = [WanServer("s1", name, ("10.0.0.1", 8300), "alive", True) for name in names]
         return await collector.gather(vantage, servers, soon(60))

@@ -1,4 +1,4 @@
-"""The console's rules for many sites, in Node.js: which sites share a lane, and when the overview is green."""
+"""The console's rules, in Node.js: which sites share a lane, and when the overview is green."""
 
 from __future__ import annotations
 
@@ -33,8 +33,10 @@ const result = input.map(({ lanes, calls }) => {
     if (!vertices.has(id)) vertices.set(id, { id, datacenter, service, health });
     return vertices.get(id);
   };
-  const edges = calls.map(([from, to, fault, Rate]) => ({ from: vertex(from), to: vertex(to), fault, measures: { Rate } }));
-  const picture = { vertices: [...vertices.values()], edges, lanes: new Map(lanes.map((name) => [name, ""])) };
+  const edges = calls.map(([from, to, fault, Rate]) =>
+    ({ from: vertex(from), to: vertex(to), fault, measures: { Rate } }));
+  const remarks = new Map(lanes.map((name) => [name, ""]));
+  const picture = { vertices: [...vertices.values()], edges, lanes: remarks };
   const merged = withSharedLanes(picture, (edge) => edge.fault, (name) => name === "hub");
   const end = ({ service, health }) => `${service} ${health}`;
   const lines = merged.edges.map((edge) => [end(edge.from), end(edge.to), edge.fault, edge.measures.Rate]);

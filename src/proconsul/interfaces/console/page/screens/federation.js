@@ -144,7 +144,12 @@ function grid(matrix) {
   const working = shown.filter(({ State }) => State === "works");
   const state = status(faulty.length ? "unknown" : "good", `${working.length} of ${count(shown.length, "link")} work`);
   const cells = crossTable("From ↓ to →", names, names, (from, to) => linkCell(links.get(`${from} ${to}`)));
-  return foldedCard(names.length < all.length ? "Round trips, without the spokes" : "Round trips", state, cells, faulty.length > 0);
+  return foldedCard(
+    names.length < all.length ? "Round trips, without the spokes" : "Round trips",
+    state,
+    cells,
+    faulty.length > 0,
+  );
 }
 
 /**
