@@ -144,8 +144,8 @@ def compare(
         elif _needs_adoption(old, ownership, forces=forces):
             yield PlannedChange(new, old, ownership.mark(new))
     for key in reversed(keys) if prunes else ():
-        if key not in wanted and ownership.manages(old := stored[key]):
-            yield PlannedChange(None, old, conflict=_conflict(old, ownership))
+        if key not in wanted and ownership.manages(stored[key]):
+            yield PlannedChange(None, stored[key], conflict=_conflict(stored[key], ownership))
 
 
 def _needs_adoption(stored: EntryVersion, ownership: Ownership, *, forces: bool) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from typing_extensions import override
+
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map, make
@@ -50,23 +52,28 @@ class _WatchedEntries(dict[EntryKey, kinds.ConfigEntry]):
         self.keys_read = set()
         self.is_scanned = False
 
+    @override
     def __getattribute__(self, name: str) -> Any:
         if name in ("keys", "values", "items"):
             self.is_scanned = True
         return super().__getattribute__(name)
 
+    @override
     def __iter__(self) -> Iterator[EntryKey]:
         self.is_scanned = True
         return super().__iter__()
 
+    @override
     def __contains__(self, key: Any) -> bool:
         self.keys_read.add(key)
         return super().__contains__(key)
 
+    @override
     def __getitem__(self, key: EntryKey) -> kinds.ConfigEntry:
         self.keys_read.add(key)
         return super().__getitem__(key)
 
+    @override
     def get(self, key: EntryKey, default: Any = None, /) -> Any:
         self.keys_read.add(key)
         return super().get(key, default)

@@ -235,7 +235,7 @@ async def test_what_servers_and_other_commands_note_is_no_change(
         "api-gateway/edge.json",
     }
     assert "disconnect" not in str(files(desk))
-    progress = from_map(ORDER | {"Issuance": {"Thumbprint": "x"}}).issuance  # type: ignore[attr-defined]
+    progress = from_map(ORDER | {"Issuance": {"Thumbprint": "x"}}).issuance
     desk.hold([{"Kind": "mesh", "ValidateClusters": True}, ORDER | {"Email": "a@b.test"}])
     desk.primary.after_write = lambda: (
         "Email" in desk.primary.state()["acme-certificate", "a"]
