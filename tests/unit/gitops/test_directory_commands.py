@@ -83,7 +83,7 @@ async def test_hcl_and_json_in_any_folder_are_applied_once(desk: Desk, tmp_path:
         ("{", "failed to parse"),
         ("", "does not contain a kind"),
         ('kind = "service-defaults"\nname = "A"', "also has the service-defaults"),
-        ('kind = "service-defaults"\nname = "b"\nprotocl = "x"', 'invalid config key "protocl"'),
+        ('kind = "service-defaults"\nname = "b"\nspeed = "x"', 'invalid config key "speed"'),
         ('kind = "service-intentions"\nname = "b"', "At least one source"),
         ('kind = "service-router"\nname = "b"', "does not permit advanced routing"),
         ('kind = "bound-api-gateway"\nname = "b"', "only servers write"),
