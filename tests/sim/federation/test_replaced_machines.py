@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment.declarations import Declarations, DeclareRequest
 from proconsul.domain.federation.membership import Membership
+from proconsul.enrolment.declarations.reporter import DeclarationReporter
 from proconsul.federation.membership.gate import ExchangeGate
 from proconsul.federation.membership.protocol import ExchangeSession
 from proconsul.pki.agent_listings import sign_own_row
@@ -123,7 +124,7 @@ def test_a_shop_gets_its_services_back_but_no_withdrawn_name(federation: Federat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("site", ["", "-often-offline"])
+@pytest.mark.parametrize("site", ["", pytest.param("-often-offline", marks=pytest.mark.extended)])
 @starts_from(only_primary)
 def test_a_shop_behind_nat_returns_unattended_with_all_options(
     federation: Federation, site: str
@@ -258,6 +259,45 @@ def test_a_machine_of_a_full_member_keeps_its_choice(
     assert [after.get(key) for key in ("Datacenters", "Separate")] == [
         entry.get(key) for key in ("Datacenters", "Separate")
     ]
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_a_stolen_shop_is_replaced_with_the_services_from_before_its_upgrade(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    with monkeypatch.context() as older:
+        older.setattr(DeclarationReporter, "trigger", lambda _: None)
+        add(t1, "till -port 8080")
+        federation.sleep(5)
+    assert row_at(s1, t1) is None
+    t1.restart()
+    await_row(s1, t1, "till")
+    assert "Revoked dc2/t1" in s1.try_run("machines revoke -force dc2/t1").output
+    line, _ = invite(t1)
+    t1.lose_disk()
+    set_up(t1, line, "-start-empty")
+    assert restore(t1)
+    await_row(s1, t1, "till")
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_a_branch_that_is_cut_off_replaces_its_own_client(federation: Federation) -> None:
+    t1 = federation["t1"]
+    c2 = federation.add("dc2", "c2", "client")
+    add(c2, "till -port 8080")
+    await_row(t1, c2, "till")
+    federation.cut_link("dc1", "dc2")
+    c2.lose_disk()
+    set_up(c2, t1.run("federation invite -replace c2 dc2").split()[0])
+    assert restore(c2)
+    federation.heal()
+    federation.until(federation["s1"].status)
+    await_row(federation["s1"], c2, "till")
+    assert grants_of(c2) == ["till"]
 
 
 @pytest.mark.slow
