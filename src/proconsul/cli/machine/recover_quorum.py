@@ -64,11 +64,11 @@ def _servers(response: recovery.RecoveryResponse | None) -> list[dict[str, objec
     """Returns the JSON of the compared servers, with this one first. A silent server has only a name."""
     if response is None:
         return []
-    rows = [
+    rows: list[dict[str, object]] = [
         {"Name": row.name, "Disk": row.disk, "Term": row.position[0], "Index": row.position[1]}
         for row in (response.own, *response.others)
     ]
-    return [*rows, *({"Name": name} for name in response.silent)]
+    return rows + [{"Name": name} for name in response.silent]
 
 
 def _show(response: recovery.RecoveryResponse) -> None:
