@@ -35,7 +35,7 @@ CONSULS = re.compile(
     r"|monitor|reload|rtt|validate|version|watch"
 )
 """The commands that Consul has. They keep its flags and its output."""
-STREAMS: set[str] = set()
+STREAMS = {"connect dial"}
 """Our commands whose standard output carries an application's bytes."""
 OWN = [
     name for name in COMMANDS | OLD_COMMANDS if not CONSULS.fullmatch(name) and name not in STREAMS
@@ -159,6 +159,20 @@ def test_an_old_spelling_sends_the_same_request_as_the_new_one(
     agent.requests.clear()
     assert main(new.split()) == status
     assert agent.requests == [request]
+
+
+@pytest.mark.parametrize(
+    ("flag", "field"),
+    [("spoke", "Spokes"), ("outbound-only", "OutboundOnly"), ("often-offline", "OftenOffline")],
+)
+def test_a_flag_of_a_site_changes_only_its_own_property(
+    flag: str, field: str, agent: Agent
+) -> None:
+    for value, verb in {"true": "Add", "false": "Remove"}.items():
+        assert main(["federation", "site", f"-{flag}={value}", "dc2"]) == 0
+        body = json.loads(agent.requests.pop()[2])
+        assert {key: names for key, names in body.items() if names} == {verb + field: ["dc2"]}
+        assert "Relays" not in body
 
 
 def test_an_upstream_with_a_port_is_no_place(agent: Agent) -> None:
