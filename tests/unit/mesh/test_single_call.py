@@ -308,11 +308,17 @@ async def test_the_input_continues_after_the_service_has_closed_its_side(mesh: M
 
 
 @pytest.mark.slow
-def test_the_command_loads_neither_config_entries_nor_x509() -> None:
+def test_the_command_loads_no_large_library() -> None:
     script = "import sys, proconsul.cli.mesh.dial; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True)
     assert "proconsul.net.tls" in loaded
-    for heavy in ("config_entries", "cryptography", "google.protobuf", "domain.catalog"):
+    for heavy in (
+        "config_entries",
+        "cryptography",
+        "google.protobuf",
+        "domain.catalog",
+        "httpcore",
+    ):
         assert heavy not in loaded
 
 

@@ -10,9 +10,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from proconsul.client import ApiError
-from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
-from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, RouteLookup
+from proconsul.mesh.builtin_proxy.routes import AgentRequests, CalledService, DialRoute, RouteLookup
 from proconsul.mesh.envoy.names import is_valid_sni, service_sni
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
@@ -44,7 +43,11 @@ class MeshDialer:
     """The calls of one service to another. While the agent fails, they take the last routes."""
 
     def __init__(
-        self, callee: CalledService, timeout_s: float, agent: AgentApi, certificates: Certificates
+        self,
+        callee: CalledService,
+        timeout_s: float,
+        agent: AgentRequests,
+        certificates: Certificates,
     ) -> None:
         """`timeout_s` applies to each attempt."""
         self._callee = callee

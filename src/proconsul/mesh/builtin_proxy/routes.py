@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, TypeVar
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceEntry
-from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
+
+T = TypeVar("T")
 
 GATEWAY_KIND = "mesh-gateway"
 """Also the usual name of that service."""
@@ -23,6 +24,13 @@ REMOTE_HEALTH_S = 2.0
 """If only the servers of a datacenter are silent, its services may still work, so they are then tried."""
 _FEDERATES = "consul-wan-federation"
 _GATEWAY_NAMES_MAX = 8
+
+
+class AgentRequests(Protocol):
+    """The local agent."""
+
+    async def execute(self, call: ApiCall[T]) -> T:
+        """Returns the result of a short request. Raises `ApiError`."""
 
 
 class CalledService(NamedTuple):
@@ -50,7 +58,7 @@ class DialRoute(NamedTuple):
 class RouteLookup:
     """The lookups of one proxy. They raise `ApiError` if the agent fails or refuses."""
 
-    def __init__(self, agent: AgentApi, certificates: Certificates) -> None:
+    def __init__(self, agent: AgentRequests, certificates: Certificates) -> None:
         self._agent = agent
         self._certificates = certificates
 

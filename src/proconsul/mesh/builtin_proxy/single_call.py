@@ -7,20 +7,36 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
+from typing import TypeVar
 
-from proconsul.client import ApiError, AsyncClient, ConnectionSettings, calls
+from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls
 from proconsul.mesh.builtin_proxy import stdio
-from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
+from proconsul.mesh.builtin_proxy.daemon_thread import DaemonThread
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, critical_check
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
+T = TypeVar("T")
+
+REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
 _QUOTED_CHARS_MAX = 200
+
+
+class _Agent:
+    """Uses the synchronous client, because the libraries of the other one take long to load."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    async def execute(self, call: ApiCall[T]) -> T:
+        with closing(DaemonThread()) as thread:
+            return await thread.run(partial(self._client.execute, call))
 
 
 class SingleCall:
@@ -28,33 +44,30 @@ class SingleCall:
 
     def __init__(self, source: str, settings: ConnectionSettings, files: tuple[int, int]) -> None:
         self._source = source
-        self._client = AsyncClient(settings._replace(datacenter="", keep_alive=True))
-        self._agent = AgentApi(self._client)
+        own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
+        self._agent = _Agent(Client(own))
         self._certificates = Certificates()
         self._input, self._output = files
 
     async def run(self, callee: CalledService, timeout_s: float) -> None:
         """Returns when both directions have ended. Raises `CommandError` with the cause and a remedy."""
-        async with self._client:
-            await self._load_certificates()
-            dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
-            try:
-                with error_prefix(f"Cannot look up {callee.name}", ApiError):
-                    stream, route = await dialer.connect()
-            except DialError as error:
-                raise await self._failure(error.route, str(error)) from None
-            try:
-                await self._exchange(stream, route)
-            except StreamError as error:
-                raise CommandError(f"The connection to {_name(route)} was lost: {error}") from None
-            except BrokenPipeError:
-                raise
-            except OSError as error:
-                raise CommandError(
-                    f"Cannot use standard input or output: {os_reason(error)}"
-                ) from None
-            finally:
-                stream.abort()
+        await self._load_certificates()
+        dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
+        try:
+            with error_prefix(f"Cannot look up {callee.name}", ApiError):
+                stream, route = await dialer.connect()
+        except DialError as error:
+            raise await self._failure(error.route, str(error)) from None
+        try:
+            await self._exchange(stream, route)
+        except StreamError as error:
+            raise CommandError(f"The connection to {_name(route)} was lost: {error}") from None
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            raise CommandError(f"Cannot use standard input or output: {os_reason(error)}") from None
+        finally:
+            stream.abort()
 
     async def _load_certificates(self) -> None:
         certificates = self._certificates

@@ -11,46 +11,19 @@ import os
 import select
 import socket
 import stat
-import threading
-from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
-from queue import SimpleQueue
 
+from proconsul.mesh.builtin_proxy.daemon_thread import DaemonThread
 from proconsul.net.stream import PushStream
 
 CHUNK_BYTES = 256 * 1024
 FLUSH_POLL_S = 0.01
 
 
-class _BlockingCalls:
-    """One thread. Unlike an executor's, it does not keep the process from ending."""
-
-    def __init__(self) -> None:
-        self._calls = SimpleQueue[tuple[Callable[[], bytes], Future[bytes]] | None]()
-        threading.Thread(target=self._work, name="stdio", daemon=True).start()
-
-    async def run(self, call: Callable[[], bytes]) -> bytes:
-        result = Future[bytes]()
-        self._calls.put((call, result))  # It has at most one item, because the caller waits.
-        return await asyncio.wrap_future(result)
-
-    def close(self) -> None:
-        self._calls.put(None)
-
-    def _work(self) -> None:
-        for call, result in iter(self._calls.get, None):
-            if result.set_running_or_notify_cancel():
-                try:
-                    result.set_result(call())
-                except OSError as error:
-                    result.set_exception(error)
-
-
 async def send_input(descriptor: int, stream: PushStream) -> None:
     """Sends the input, and closes our side of the stream. Raises `StreamError` and OSError."""
-    with closing(_BlockingCalls()) as thread:
+    with closing(DaemonThread()) as thread:
         while data := await thread.run(partial(_read, descriptor)):
             await stream.write(data)
     await stream.write_eof()
@@ -61,7 +34,7 @@ async def send_input(descriptor: int, stream: PushStream) -> None:
 async def write_output(first: bytes, stream: PushStream, descriptor: int) -> None:
     """Writes `first` and the rest of the stream, and closes the output. Raises `StreamError` and OSError."""
     data = first
-    with closing(_BlockingCalls()) as thread:
+    with closing(DaemonThread()) as thread:
         while data:
             data = await thread.run(partial(_write, descriptor, data))
             data = data or await stream.read(CHUNK_BYTES)
