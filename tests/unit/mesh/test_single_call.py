@@ -38,7 +38,7 @@ SSH = CalledService("ssh")
 _NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 NOBODY = {"Node": {"Address": "127.0.0.1"}, "Service": {"Port": 1}}
 """An instance at which nothing listens."""
-CRITICAL = NOBODY | {"Checks": [{"Name": "port 22", "Status": "critical"}]}
+CRITICAL = NOBODY | {"Checks": [{"Status": "critical"}]}
 
 
 async def greet(stream: PushStream) -> None:
@@ -227,7 +227,7 @@ async def test_a_named_site_is_called_without_asking_its_servers(mesh: Mesh) -> 
     mesh.respond("health/connect/ssh", [CRITICAL])
     assert await mesh.call(CalledService("ssh", "shop1", is_pinned=True)) == "hello"
     assert not [target for _, target, *_ in mesh.agent.requests if "?dc=shop1" in target]
-    assert 'The check "port 22" is critical' in await mesh.call()
+    assert "no instance is healthy" in await mesh.call()
     mesh.respond("health/connect/ssh", "rpc error", 500)
     assert await mesh.call() == "hello"
 
@@ -236,7 +236,7 @@ async def test_a_named_site_is_called_without_asking_its_servers(mesh: Mesh) -> 
     ("datacenter", "path", "status", "body", "cause"),
     [
         ("shop1", "connect/intentions/check", 200, {}, "intention create dc:dc1/admin ssh"),
-        ("shop1", "health/connect/ssh", 200, [CRITICAL], 'check "port 22" is critical'),
+        ("shop1", "health/connect/ssh", 200, [CRITICAL], "no instance is healthy"),
         ("shop2", "health/connect/ssh", 200, [], "catalog services -datacenter shop2"),
         ("shop2", "health/connect/ssh", 500, "rpc error", "shop2 does not respond"),
         ("shop9", "health/connect/ssh", 500, "No path", "no datacenter of this name"),

@@ -116,7 +116,7 @@ class RouteLookup:
                 entries = await self._agent.execute(_instances(target, passing=False))
         except (ApiError, TimeoutError):
             return False
-        return bool(entries) and all(map(critical_check, entries))
+        return bool(entries) and all(map(is_critical, entries))
 
     async def _gateways_to(self, datacenter: str, mode: str) -> tuple[Address, ...]:
         """Returns the gateways to dial, or () to dial the instances. Raises `CommandError`.
@@ -145,7 +145,7 @@ class RouteLookup:
             call = calls.health.service(name, dc=datacenter, stale=True)
             entries = await self._agent.execute(call)
             gateways = (row for row in entries if row.service.kind == GATEWAY_KIND)
-            return [row for row in gateways if not critical_check(row)]
+            return [row for row in gateways if not is_critical(row)]
 
         if found := await named(GATEWAY_KIND):
             return found
@@ -156,10 +156,9 @@ class RouteLookup:
         return [row for name in sorted(names)[:_GATEWAY_NAMES_MAX] for row in await named(name)]
 
 
-def critical_check(entry: ServiceEntry) -> str | None:
-    """Returns the name of a critical check of the instance, or None if it has none."""
-    critical = (check for check in entry.checks if check.status == "critical")
-    return next((check.name or "a check" for check in critical), None)
+def is_critical(entry: ServiceEntry) -> bool:
+    """Returns True if a check of the instance or of its node is critical."""
+    return any(check.status == "critical" for check in entry.checks)
 
 
 def _instances(target: DiscoveryTarget, *, passing: bool) -> ApiCall[list[ServiceEntry]]:

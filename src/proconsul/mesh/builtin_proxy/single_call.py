@@ -16,7 +16,7 @@ from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.daemon_thread import DaemonThread
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
-from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, critical_check
+from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_critical
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
@@ -25,7 +25,6 @@ T = TypeVar("T")
 
 REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
-_QUOTED_CHARS_MAX = 200
 
 
 class _Agent:
@@ -143,11 +142,9 @@ class SingleCall:
                 entries = await self._agent.execute(instances)
         except (ApiError, TimeoutError):
             return None if has_answered else await self._silence(there)
-        checks = [critical_check(entry) for entry in entries]
-        if checks and all(checks):
-            check = str(checks[0])[:_QUOTED_CHARS_MAX]
-            return f'no instance is healthy. The check "{check}" is critical.'
-        if checks or has_answered:
+        if entries and all(map(is_critical, entries)):
+            return f"no instance is healthy. See `proconsul federation status {there}`."
+        if entries or has_answered:
             return None
         return (
             "no instance has answered, and the catalog shows none in the mesh to this token."
@@ -173,7 +170,7 @@ class SingleCall:
                 return (
                     "no datacenter of this name is known here. See `proconsul federation status`."
                 )
-        return f"{datacenter} does not respond. See `proconsul federation status`."
+        return f"{datacenter} does not respond. See `proconsul federation status {datacenter}`."
 
 
 def _name(route: DialRoute) -> str:
