@@ -151,6 +151,13 @@ async def test_only_the_named_service_of_the_called_site_under_its_own_root_is_b
         assert (await mesh.call() == "hello") == is_genuine, (claimed, signer, service)
 
 
+async def test_the_catalog_of_a_branch_cannot_hide_its_forged_certificate(mesh: Mesh) -> None:
+    mesh.leads_to("shop1")
+    mesh.answers_as("dc2", "shop1")
+    mesh.respond("health/connect/ssh", [])
+    assert "the certificate of spiffe://t.consul/ns/default/dc/dc2/" in await mesh.call()
+
+
 async def test_a_branch_without_a_published_root_is_not_called(mesh: Mesh) -> None:
     mesh.leads_to("shop3")
     mesh.answers_as("shop3", "dc1")

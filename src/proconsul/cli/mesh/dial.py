@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 
 from proconsul.cli.command import CLIENT_FLAGS, DATACENTER_FLAG, command, connect
 from proconsul.config.goflags import Parsed, duration_flag, string_flag
@@ -43,6 +44,8 @@ def run(parsed: Parsed) -> None:
         raise UsageError("-service is required: it is the caller's name in intentions")
     if parsed["token-file"] == "-":
         raise UsageError("-token-file cannot be -, because standard input goes to the service")
+    if sys.stdin is None or sys.stdout is None:  # Our own sockets would get their descriptors.
+        raise UsageError("Standard input and output must be open. Use /dev/null for none")
     if parsed["timeout"] <= 0:
         raise UsageError("-timeout must be positive")
     name = parsed.args[0]

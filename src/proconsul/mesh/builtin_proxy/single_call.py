@@ -74,13 +74,13 @@ class SingleCall:
         try:
             await certificates.take_leaf(await execute(calls.agent.leaf_certificate(self._source)))
         except ApiError as error:
-            remedy = (
-                f"\nThe token needs service:write on {self._source}. Create one with"
-                f" `proconsul acl token create -service-identity {self._source}`."
-            )
-            raise CommandError(
-                f"Cannot get a certificate for {self._source}: {error}{remedy * (error.status == 403)}"
-            ) from None
+            message = f"Cannot get a certificate for {self._source}: {error}"
+            if error.status == 403:
+                message += (
+                    f"\nThe token needs service:write on {self._source}. Create one with"
+                    f" `proconsul acl token create -service-identity {self._source}`."
+                )
+            raise CommandError(message) from None
         with error_prefix("Cannot get the roots of the mesh"):
             try:
                 anchors = await execute(calls.agent.ca_anchors())
@@ -129,11 +129,13 @@ class SingleCall:
         self, route: DialRoute, seen: str, *, has_answered: bool = False
     ) -> CommandError:
         cause = await self._cause(route, has_answered=has_answered)
-        return CommandError(f"Cannot reach {_name(route)}: {cause or seen}")
+        # The catalog is the called site's own word, and must not hide a wrong certificate.
+        attempt = f"\nThe last attempt failed: {seen}" if cause and route.addresses else ""
+        return CommandError(f"Cannot reach {_name(route)}: {cause or seen}{attempt}")
 
     async def _cause(self, route: DialRoute, *, has_answered: bool) -> str | None:
         """Returns what the intentions and the catalog say against the call. They may say nothing."""
-        if denial := await self._denial(route) if has_answered else None:
+        if has_answered and (denial := await self._denial(route)):
             return denial
         there = route.datacenter
         try:
