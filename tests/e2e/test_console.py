@@ -726,7 +726,8 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
         console.shows("Link virginia → singapore failed")
         console.page.evaluate(peers.axe().read_text())
         console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
-    status_shows(world, world.servers()[0], 1, "singapore, not available elsewhere: shipping")
+    lost = "singapore, not available elsewhere: inventory, shipping"
+    status_shows(world, world.servers()[0], 1, lost)
 
 
 @pytest.mark.extended
