@@ -13,7 +13,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.kv.types import DirEntry
 from proconsul.federation.shared_keys import history, transfer
-from proconsul.federation.shared_keys.history import KeyHistory, Page
+from proconsul.federation.shared_keys.history import KeyHistory, ResponseCapacity
 from proconsul.federation.shared_keys.transfer import Transfer
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.state import sorted_rows
@@ -55,10 +55,10 @@ class Primary:
         self.between()
         self.change(0)
         named = {row.prefix: row for row in decode(encode(known), list[s.KnownKeys])}
-        page = Page()
+        capacity = ResponseCapacity()
         shares = [
             replace(
-                keys.changes_for(named.get(prefix, s.KnownKeys()), page),
+                keys.changes_for(named.get(prefix, s.KnownKeys()), capacity),
                 share=s.SharedPrefix(prefix, version=s.KeysVersion(digest=keys.tree.digest)),
             )
             for prefix, keys in self._histories.items()
@@ -80,7 +80,7 @@ def transfer_from(rows: SortedRows[DirEntry]) -> Transfer:
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "PAGE_BYTES", 600)
+    monkeypatch.setattr(history, "RESPONSE_BYTES", 600)
     monkeypatch.setattr(history, "CHANGED_KEYS_MAX", 30)
     monkeypatch.setattr(transfer, "NAMED_ROWS_MAX", 10)
     monkeypatch.setattr(sorted_rows, "CHUNK_ROWS_MAX", 8)

@@ -16,7 +16,7 @@ from proconsul.federation.shared_keys.tree import KeyTree, bucket_of, size_of, s
 
 CHANGED_KEYS_MAX = 4096
 """The most changes that are remembered for one prefix."""
-PAGE_BYTES = 256 << 10
+RESPONSE_BYTES = 256 << 10
 """A response ends with the row that exceeds this, so that it crosses a narrow link within a deadline."""
 
 
@@ -27,11 +27,11 @@ class _Change(NamedTuple):
     """The earlier hash of each changed key, or None for a new key."""
 
 
-class Page:
-    """The capacity that remains in a response."""
+class ResponseCapacity:
+    """The bytes that may still be added to a response."""
 
     def __init__(self) -> None:
-        self.remaining_bytes = PAGE_BYTES
+        self.remaining_bytes = RESPONSE_BYTES
 
 
 class KeyHistory:
@@ -56,22 +56,22 @@ class KeyHistory:
                 self._changed_keys -= len(self._changes.popleft().replaced)
         self.tree = tree
 
-    def changes_for(self, known: KnownKeys, page: Page) -> ShareChanges:
+    def changes_for(self, known: KnownKeys, capacity: ResponseCapacity) -> ShareChanges:
         """Returns the rows and deletions that the caller lacks, as far as they fit. Raises `WireError`."""
         replaced = self._replaced_since(known.base)
         is_complete = replaced is not None
         rows: list[SharedRow] = []
         surplus: list[bytes] = []
         for item in () if replaced is None else self._missing(replaced, known):
-            if page.remaining_bytes <= 0:
+            if capacity.remaining_bytes <= 0:
                 is_complete = False
                 break
             if isinstance(item, bytes):
                 surplus.append(item)
-                page.remaining_bytes -= HASH_BYTES
+                capacity.remaining_bytes -= HASH_BYTES
             else:
                 rows.append(item)
-                page.remaining_bytes -= size_of(item)
+                capacity.remaining_bytes -= size_of(item)
         return ShareChanges(
             rows=rows or None,
             raw_surplus=raw_bytes(b"".join(surplus) or None),

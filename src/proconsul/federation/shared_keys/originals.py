@@ -20,7 +20,7 @@ from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.entry import WILDCARD
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
-from proconsul.federation.shared_keys.history import KeyHistory, Page
+from proconsul.federation.shared_keys.history import KeyHistory, ResponseCapacity
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.rpc.blocking import next_change, wait_s
 from proconsul.rpc.table import Call
@@ -113,8 +113,8 @@ class Originals:
             if tag != request.tag:
                 for share in shares:
                     share.sent[site] = share.history.tree.digest, clock()
-                page = Page()
-                listed = [_changes(share, known, page) for share in shares]
+                capacity = ResponseCapacity()
+                listed = [_changes(share, known, capacity) for share in shares]
                 return with_meta(context, s.KeyChanges(tag=tag, shares=listed), self._index)
             if not await self._changed.wait(deadline - clock()):
                 return with_meta(context, s.KeyChanges(tag=tag), self._index)
@@ -223,10 +223,12 @@ def _tag(shares: list[_Share]) -> str:
     return sha256(encode((parts, switches))).hexdigest()[: 2 * s.HASH_BYTES]
 
 
-def _changes(share: _Share, known: dict[str, s.KnownKeys], page: Page) -> s.ShareChanges:
+def _changes(
+    share: _Share, known: dict[str, s.KnownKeys], capacity: ResponseCapacity
+) -> s.ShareChanges:
     if share.problem:
         return s.ShareChanges(share.record, is_suspended=True)
-    changes = share.history.changes_for(known.get(share.entry.prefix, s.KnownKeys()), page)
+    changes = share.history.changes_for(known.get(share.entry.prefix, s.KnownKeys()), capacity)
     return replace(changes, share=share.record, overwrites=share.entry.overwrite_local_keys)
 
 
