@@ -191,6 +191,8 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
         s1.restart()
     cause = "site-unreported unknown" if fault == "is too old" else "site-silent critical"
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
+    if fault == "is too old":
+        federation.until(lambda: "not checked in dc3" in s1.as_root("status").output)
 
 
 @pytest.mark.slow

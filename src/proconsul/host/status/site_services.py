@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding
-from proconsul.domain.diagnosis.causes import services
+from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.site_report import FindingsReport
+from proconsul.domain.federation.remedies import look_from_here
 from proconsul.host.status.observations import MachineObservations, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.gocase import go_lower
+from proconsul.util.listing import some_names
 
 
 def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
@@ -19,6 +22,7 @@ def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     if isinstance(observed.sites, Unobserved):
         yield StatusRow.unchecked("Other services", machine, observed.sites)
         return
+    yield from _unreported(observed)
     upstreams = {go_lower(row.name) for service in observed.services for row in service.upstreams}
     for row in observed.sites.about_services() if observed.sites else ():
         finding = replace(received_finding(row), service=row.name)
@@ -31,3 +35,18 @@ def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             yield StatusRow(
                 subject, row.reason, finding, is_tolerated=not finding.severity.is_fault
             )
+
+
+def _unreported(observed: MachineObservations) -> Iterator[StatusRow]:
+    """Yields a warning for the sites that did not report although their links work."""
+    probes = None if isinstance(observed.links, Unobserved) else observed.links.probes
+    if not (probes and isinstance(observed.sites, FindingsReport)):
+        return
+    working = {row.datacenter for row in probes.datacenters if row.reachable and not row.problems}
+    if names := [
+        row.name for row in observed.sites.sites if not row.reports and row.name in working
+    ]:
+        finding = health.SITE_UNREPORTED.found(
+            f"not checked in {some_names(names)}", remedy=look_from_here(names[0])
+        )
+        yield StatusRow("Other services", finding.reason, finding, is_tolerated=True)

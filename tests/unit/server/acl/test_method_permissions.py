@@ -20,7 +20,8 @@ NEEDS = {
         FederationState.Get FederationState.List Federation.History Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
-        Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts""",
+        Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts
+        Federation.Findings""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet
