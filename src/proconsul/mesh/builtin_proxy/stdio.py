@@ -38,10 +38,15 @@ async def write_output(first: bytes, stream: PushStream, descriptor: int) -> Non
         while data:
             data = await thread.run(partial(_write, descriptor, data))
             data = data or await stream.read(CHUNK_BYTES)
+    _end_output(descriptor)
+
+
+def _end_output(descriptor: int) -> None:
+    """The descriptor stays open, so that no socket gets its number."""
     if stat.S_ISSOCK(os.fstat(descriptor).st_mode):  # The input may be the same socket.
         with socket.socket(fileno=os.dup(descriptor)) as duplicate, suppress(OSError):
             duplicate.shutdown(socket.SHUT_WR)
-    with open(os.devnull, "wb") as nothing:  # noqa: ASYNC230 - it never blocks
+    with open(os.devnull, "wb") as nothing:
         os.dup2(nothing.fileno(), descriptor)
 
 

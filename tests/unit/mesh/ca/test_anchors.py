@@ -38,6 +38,7 @@ from proconsul.domain.mesh.ca.anchors import (
 )
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
+from proconsul.interfaces.http.connect import _anchor_bundle
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from proconsul.mesh.ca.early_pruning import all_sign_under, has_revoked_server
@@ -127,6 +128,15 @@ async def test_a_full_member_that_a_split_has_also_invited_as_a_branch_stays_exc
     leader.membership.learn(Membership.of(Roles().with_branch("dc2"), marked), "dc3")
     forged = ROOT.intermediate("dc2.0").leaf("payments")
     assert not passes(forged, anchors(leader.membership.roles, marked))
+
+
+def test_the_http_api_keeps_the_root_of_each_branch_apart() -> None:
+    of_shop = AnchorSet((TrustAnchor(OTHER.pem),))
+    shown = _anchor_bundle(replace(anchors(), branches={"shop1": of_shop, "shop2": AnchorSet()}))
+    leaf = OTHER.leaf("ssh")
+    assert accepted(leaf, leaf.private_key_pem, shown.branches["shop1"])
+    assert not accepted(leaf, leaf.private_key_pem, shown.certificates)
+    assert shown.branches["shop2"] == ""
 
 
 def test_an_undone_removal_admits_the_intermediate_that_consul_would_keep() -> None:
