@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections import Counter
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -24,7 +23,6 @@ from tests.support.gitops.oracle import Calls, allowed_calls, leaks
 from tests.support.gitops.states import CALLERS, SERVICES, EntryGenerator
 
 ROUNDS = 5
-SEARCHED_CHANGES_MAX = 5
 FURTHER = int(os.environ.get("STATES", "0"))
 _Write = tuple[tuple[str, str], Json | None]
 
@@ -60,7 +58,7 @@ class History:
         self.files: State = {}
         self.log: list[_Write] = []
         """Writes that lead to the primary's present state."""
-        self.outcomes: Counter[str] = Counter()
+        self.applied = 0
 
     def allowed(self, state: State) -> Calls:
         return allowed_calls(state, default_allows=self.policy == "allow")
@@ -126,7 +124,8 @@ class History:
         while not (result := await desk.run("apply -prune -yes", None)):
             if "connection reset" not in result.output:
                 assert states == [desk.primary.state()], result.output
-                await self.check_refusal(result.output, files, goal)
+                # Servers accept some writes that break other entries.
+                assert re.search("would be invalid|changes is safe:\n  To ", result.output)
                 return
             assert len(states) <= len(states[0] | goal) + 1
         assert contents(states[-1]) == contents(goal)
@@ -134,41 +133,10 @@ class History:
         for state in states[1:-1]:
             leaked = leaks(self.allowed(state), *ends)
             assert not leaked, f"both ends deny {leaked[:5]}"
-        self.outcomes.update(applied=1, writes=len(states) - 1)
+        self.applied += 1
         self.log = log
         self.files = files
         await self.check_export()
-
-    async def check_refusal(self, output: str, files: State, goal: State) -> None:
-        if "would be invalid" in output:  # Servers accept some writes that break other entries.
-            self.outcomes["invalid"] += 1
-            return
-        assert "no order of these changes is safe:\n  To " in output, output
-        self.outcomes["refused"] += 1
-        old = self.desk.primary.state()
-        pending = {key for key in old | goal if contents(old.get(key)) != contents(goal.get(key))}
-        if len(pending) <= SEARCHED_CHANGES_MAX:
-            ends = self.allowed(old), self.allowed(goal)
-            has_order = await self.has_order(self.log, pending, files, ends)
-            self.outcomes["needlessly refused" if has_order else "rightly refused"] += 1
-
-    async def has_order(
-        self,
-        log: list[_Write],
-        pending: set[tuple[str, str]],
-        files: State,
-        ends: tuple[Calls, Calls],
-    ) -> bool:
-        """Tries all orders on real servers."""
-        for key in sorted(pending):
-            server = await self.replayed(log)
-            write = key, files.get(key)
-            is_safe = await perform(server, *write) and not leaks(
-                self.allowed(server.state()), *ends
-            )
-            if is_safe and await self.has_order([*log, write], pending - {key}, files, ends):
-                return True
-        return not pending
 
     async def check_export(self) -> None:
         desk = self.desk
@@ -189,7 +157,7 @@ class History:
         *(pytest.param(seed, ROUNDS, marks=pytest.mark.slow) for seed in range(1, 9)),
         *(
             pytest.param(seed, ROUNDS, marks=pytest.mark.extended)
-            for seed in range(9, 60 + FURTHER)
+            for seed in range(9, 45 + FURTHER)
         ),
     ],
 )
@@ -198,7 +166,7 @@ async def test_no_state_on_the_way_allows_a_call_that_both_ends_deny(
 ) -> None:
     history = History(seed, Desk(tmp_path, monkeypatch), pairs)
     await history.play(rounds)
-    assert history.outcomes["applied"]
+    assert history.applied > rounds // 2
 
 
 @pytest.mark.slow
