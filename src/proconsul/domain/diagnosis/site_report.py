@@ -17,7 +17,7 @@ from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_i
 from proconsul.domain.options import QueryOptions
 
 
-class Limits(NamedTuple):
+class ReportLimits(NamedTuple):
     """The longest lists in one report."""
 
     findings: int
@@ -26,8 +26,8 @@ class Limits(NamedTuple):
     serving: int
 
 
-MEMBER_LIMITS = Limits(findings=100, down=1000, paths=2000, serving=20_000)
-BRANCH_LIMITS = Limits(findings=40, down=64, paths=128, serving=512)
+MEMBER_LIMITS = ReportLimits(findings=100, down=1000, paths=2000, serving=20_000)
+BRANCH_LIMITS = ReportLimits(findings=40, down=64, paths=128, serving=512)
 
 
 class FailedPart(StrEnum):
@@ -82,7 +82,7 @@ class SiteReport(GoStruct, frozen=True):
     default_allow: bool = False
     """The default ACL policy of the site."""
 
-    def bounded(self, limits: Limits) -> SiteReport:
+    def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
         findings = self.findings
         if (
