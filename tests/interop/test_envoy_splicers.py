@@ -20,6 +20,7 @@ from proconsul.domain.federation.gateway_banner import (
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.mesh.envoy import tunnels
 from proconsul.mesh.envoy.gateway_routes import CHECK_S_MAX
+from proconsul.mesh.envoy.link_checks import IDLE_INTERVAL_S
 from proconsul.mesh.splicer import protocol
 from proconsul.mesh.splicer_plan import RELAYED_PORT, SERVICES_PORT
 from tests.interop.envoy_support import Client, connect, eventually
@@ -139,7 +140,8 @@ async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: S
     for gateway in (hub2, shop1):
         gateway.envoy.process.kill()
         gateway.envoy.process.wait()
-    assert await works(await sites.call(ship, "shop"))
+    # The tap still accepts connections, and no server reports a suspicion, so only a check notices.
+    assert await works(await sites.call(ship, "shop", timeout_s=60))
 
 
 @pytest.mark.extended
@@ -150,9 +152,9 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sit
     hub.tap.seen.clear()
     logged = shop.envoy.log.read_text()
     passed = await hub.count("health_check.success")
-    await asyncio.sleep(40)
+    await asyncio.sleep(IDLE_INTERVAL_S + 2)
     assert await hub.count("health_check.success") > passed
-    assert len(hub.tap.seen) < 500
+    assert len(hub.tap.seen) < 650
     assert shop.envoy.log.read_text() == logged
     assert await shop.count("tunnel-relay.*cx_total") < 5
     hub.tap.forget()

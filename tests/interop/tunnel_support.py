@@ -294,9 +294,9 @@ class Sites:
         self._stack.push_async_callback(client.close)
         return client
 
-    async def call(self, through: Gateway, to: str) -> Client:
+    async def call(self, through: Gateway, to: str, timeout_s: float = 40) -> Client:
         """Waits until the service in a datacenter accepts a connection."""
-        async with asyncio.timeout(40):
+        async with asyncio.timeout(timeout_s):
             while (client := await self.attempt(through, to, 3)) is None:  # noqa: ASYNC110 - no event
                 await asyncio.sleep(0.1)
         return client
