@@ -18,6 +18,7 @@ from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
 from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
+from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
@@ -105,13 +106,16 @@ FIELDS: dict[type, str] = {
     connect.SignedResponse: "*issued_cert",
     AutoConfigRequest: "node",
     InitialRequest: "node",
-    invitations.InviteRequest: "target roles uses services spoke branch full outbound_only often_offline",
+    invitations.InviteRequest: (
+        "target roles uses services replaces spoke branch full outbound_only often_offline"
+    ),
     invitations.InviteResponse: "invitation=invitation.id invitation.expires",
     invitations.RedeemRequest: "applicant.node applicant.roles applicant.address applicant.start",
     invitations.RevokeInvitationRequest: "",
     Enrolment: "target=datacenter",
     token_claims.TokenClaim: "",
     token_claims.ClaimResult: "machine refused ungranted",
+    DeclareRequest: "row.node",
     GrantRequest: "target node services withdraw to_branch",
     token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",

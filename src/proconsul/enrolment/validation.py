@@ -24,6 +24,7 @@ def check_enrolment(enrolment: Enrolment, line: InvitationLine, applicant: Appli
     """Raises `DomainError` if a field has a value that no honest server sends."""
     tokens = enrolment.tokens
     has_its_kinds = set(token_kinds(applicant.roles)) <= tokens.keys() <= {*TOKEN_KINDS, CLUSTER}
+    inherited = enrolment.inherited or "[]"
     fields = {
         "Datacenter": syntax.is_datacenter(enrolment.datacenter),
         "Domain": enrolment.domain == line.domain,
@@ -35,7 +36,7 @@ def check_enrolment(enrolment: Enrolment, line: InvitationLine, applicant: Appli
         "RetryJoin": all(map(syntax.is_host_port, enrolment.retry_join)),
         "BootstrapExpect": 0 <= enrolment.bootstrap_expect <= SERVERS_MAX,
         "Tokens": has_its_kinds and all(map(syntax.is_secret, tokens.values())),
-        "Inherited": decode_services(enrolment.inherited or "[]") is not None,
+        "Inherited": inherited.isprintable() and decode_services(inherited) is not None,
         "Membership": _is_record(enrolment.membership or {}),
     }
     syntax.require_valid("the enrolment", fields)

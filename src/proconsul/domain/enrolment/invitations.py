@@ -21,6 +21,7 @@ from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.grants import check_grantable, check_names
 from proconsul.domain.enrolment.machines import CLIENT, NODE_NAME, ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
 
@@ -215,8 +216,11 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     often_offline: Annotated[bool, Capability.REACHABILITY] = False
     """Also declares that the absence of `target` is no fault."""
     retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
-    replaces: Annotated[str, Capability.DECLARATIONS] = ""
-    """The name of a machine of `target`, whose roles and grants the invitation takes over."""
+    replaces: Annotated[str, Capability.DECLARATIONS, Tag.DROPPABLE] = ""
+    """The name of a machine of `target`, whose roles and grants the invitation takes over.
+
+    If an older server ignores it, the HTTP API withholds the invitation's line.
+    """
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""
