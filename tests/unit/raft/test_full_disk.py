@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -94,8 +95,12 @@ async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
     first = await leader_of(members)
     await first.node.apply(b"before", soon())
     disks[first.name].full = True
-    with pytest.raises(RaftError):
+    acknowledged = [b"before"]
+    with suppress(
+        RaftError
+    ):  # The two followers are a majority, if they write before the handover.
         await first.node.apply(b"perhaps", soon())
+        acknowledged.append(b"perhaps")
     others = [member for member in members if member is not first]
     await until(lambda: any(member.node.is_leader for member in others))
     await until(lambda: not first.node.is_leader)
@@ -109,6 +114,7 @@ async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
     await second.node.apply(b"after", soon())
     await until(lambda: all(member.fsm.commands[-1:] == [b"after"] for member in members))
     assert len({tuple(member.fsm.commands) for member in members}) == 1
+    assert first.fsm.commands[: len(acknowledged)] == acknowledged
     for member in members:
         await member.stop()
 
