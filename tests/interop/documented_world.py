@@ -41,6 +41,7 @@ SUBJECTS = {
     "the terminating gateway": "egress",
     "the mesh gateway": "mesh-gateway",
     "the key": "app/color",
+    "the whole prefix": "prices/",
     "the event": "deploy",
     "the query": "nearest",
 }
@@ -79,6 +80,8 @@ def rule_of(permission: str) -> str:
         return f'service "{SUBJECTS[subject]}" {{ policy = "deny", intentions = "{access}" }}'
     if subject.startswith("all "):
         return f'{resource}_prefix "" {{ policy = "{access}" }}'
+    if subject.endswith(" prefix"):
+        return f'{resource}_prefix "{SUBJECTS[subject]}" {{ policy = "{access}" }}'
     return f'{resource} "{SUBJECTS[subject]}" {{ policy = "{access}" }}'
 
 
