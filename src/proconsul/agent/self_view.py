@@ -43,7 +43,7 @@ def self_view(
     if settings.ports.grpc > 0 or tls > 0:
         plain = settings.ports.grpc
         info["xDS"] = {
-            "SupportedProxies": {"envoy": ["1.40.0"]},
+            "SupportedProxies": {"envoy": ["1.40.2"]},
             "Port": tls if tls > 0 else plain,
             "Ports": {"Plaintext": plain, "TLS": tls},
         }
