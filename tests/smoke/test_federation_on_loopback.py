@@ -5,6 +5,7 @@ It is never skipped, because Envoy is a locked dependency and loopback addresses
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -21,14 +22,15 @@ _README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 @pytest.mark.timeout(300)
 def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: Path) -> None:
     argv = [sys.executable, "-m", "proconsul", "dev", "-once", "-loopback", "-dir", str(tmp_path)]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    done = subprocess.run([*argv, "-format=json"], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(r"[1-9]\d* connections from servers to gateways, 0 directly", done.stdout)
-    assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
-    assert "api-in-dc1 answers" in done.stdout
+    assert json.loads(done.stdout)["Proved"]
+    assert re.search(r"[1-9]\d* connections from servers to gateways, 0 directly", done.stderr)
+    assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stderr
+    assert "api-in-dc1 answers" in done.stderr
     shown = _README.partition("```text\n")[2].partition("```")[0].splitlines()
     assert shown
-    assert [line for line in shown if line not in done.stdout] == []
+    assert [line for line in shown if line not in done.stderr] == []
     assert not agents_in(tmp_path)
 
 

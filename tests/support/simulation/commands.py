@@ -29,6 +29,8 @@ class Result:
     status: int
     output: str
     """Standard output and standard error."""
+    stdout: str = ""
+    """Only standard output."""
 
     def __bool__(self) -> bool:
         return self.status == 0
@@ -39,13 +41,15 @@ def block_on(work: Awaitable[Any]) -> Any:
     return getcurrent().parent.switch(work)
 
 
-async def run_blocking(call: Callable[[], Any], output: Any = None, token: str = "") -> Any:
-    """Returns `call()`, which prints to `output` and finds the token in its environment."""
+async def run_blocking(
+    call: Callable[[], Any], stdout: Any = None, stderr: Any = None, token: str = ""
+) -> Any:
+    """Returns `call()`, which prints to these streams and finds the token in its environment."""
     child = greenlet(lambda _: call())
     resume = child.switch
     value = None
     while True:
-        with redirect_stdout(output), redirect_stderr(output), _exported(token):
+        with redirect_stdout(stdout), redirect_stderr(stderr), _exported(token):
             work = resume(value)
         if child.dead:
             return work
@@ -68,9 +72,28 @@ def _exported(token: str) -> Iterator[None]:
 
 async def run_command(words: Sequence[str], token: str = "") -> Result:
     """Runs `proconsul WORDS...`."""
-    with io.TextIOWrapper(io.BytesIO(), encoding="utf-8", write_through=True) as output:
-        status = await run_blocking(lambda: main(words), output, token)
-        return Result(status, output.buffer.getvalue().decode(errors="replace"))
+    both = bytearray()
+    own = _Captured(both)
+    with (
+        io.TextIOWrapper(own, encoding="utf-8", write_through=True) as stdout,
+        io.TextIOWrapper(_Captured(both), encoding="utf-8", write_through=True) as stderr,
+    ):
+        status = await run_blocking(lambda: main(words), stdout, stderr, token)
+        return Result(
+            status, both.decode(errors="replace"), own.getvalue().decode(errors="replace")
+        )
+
+
+class _Captured(io.BytesIO):
+    """Also appends what is written to `both`, which has two streams in the order of their writes."""
+
+    def __init__(self, both: bytearray) -> None:
+        super().__init__()
+        self._both = both
+
+    def write(self, data: Any) -> int:
+        self._both += data
+        return super().write(data)
 
 
 class BlockingSocket:

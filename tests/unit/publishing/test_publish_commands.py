@@ -34,14 +34,14 @@ class Operator:
     def __init__(self, agent: DevAgent, directory: Path) -> None:
         self.client = agent.client
         self.authority = TestAuthority(directory)
-        self._address = agent.address
+        self.address_flags = "-http-addr", agent.address
 
     def run(self, line: str, status: int = 0) -> str:
         verb, *words = line.split()
         flags = ["-wait=0s"] if verb == "publish" else []
         output = io.StringIO()
         with redirect_stdout(output), redirect_stderr(output):
-            code = main(["services", verb, "-http-addr", self._address, *flags, *words])
+            code = main(["services", verb, *self.address_flags, *flags, *words])
         assert code == status, output.getvalue()
         return output.getvalue()
 
@@ -94,6 +94,21 @@ def operator(agent: DevAgent, tmp_path: Path) -> Iterator[Operator]:
             client.config.delete(kind, entry["Name"])
     for row in client.intention.list():
         client.intention.delete_by_id(row.id)
+
+
+def test_the_json_has_the_changes_but_no_private_key(operator: Operator) -> None:
+    def document(line: str) -> Any:
+        with redirect_stdout(io.StringIO()) as stdout:
+            assert main(["services", *line.split(), "-format=json", *operator.address_flags]) == 0
+        assert "PRIVATE KEY" not in stdout.getvalue()
+        return json.loads(stdout.getvalue())
+
+    line = f"publish web -host shop.test -wait=0s {operator.files('shop.test')}"
+    for option in ("-dry-run", ""):
+        result = document(f"{line} {option}")
+        assert result["DryRun"] == bool(option)
+        assert "shop.test" in [(row["Entry"] or {}).get("Name") for row in result["Changes"]]
+    assert document("unpublish web")["Changes"]
 
 
 def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol(

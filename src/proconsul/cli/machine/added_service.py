@@ -48,8 +48,11 @@ def describe(machine: Installed, service: Definition) -> Iterator[str]:
         yield f"{service.id} has no -port, so it makes calls and accepts none"
 
 
-def document(service: Definition) -> dict[str, object]:
-    """Returns the JSON of an instance, with the addresses of its upstreams. It has no token."""
+def document(machine: Installed, service: Definition) -> dict[str, object]:
+    """Returns the JSON of an instance, with the addresses of its upstreams. It has no token.
+
+    `SidecarCommand` is what another service manager must run. It is empty if a unit runs the sidecar.
+    """
     upstreams = [
         {
             "Upstream": row.label,
@@ -58,7 +61,13 @@ def document(service: Definition) -> dict[str, object]:
         }
         for row in service.upstreams
     ]
-    return {"Service": service.name, "ID": service.id, "Port": service.port, "Upstreams": upstreams}
+    return {
+        "Service": service.name,
+        "ID": service.id,
+        "Port": service.port,
+        "Upstreams": upstreams,
+        "SidecarCommand": [] if machine.has_units else sidecar.command(machine, service),
+    }
 
 
 def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:

@@ -64,7 +64,7 @@ def drain(parsed: Parsed) -> None:
     )
     out_result(
         parsed,
-        {"Service": name},
+        {"Service": name, "Drained": True},
         f"==> {name} has no calls. It stays out of use until {maintenance.undo_command(instance)}",
     )
 
@@ -93,7 +93,7 @@ def undrain(parsed: Parsed) -> None:
         return
     instance, address = _locate(parsed, name)
     maintenance.undrain(instance, address, parsed["timeout"])
-    out_result(parsed, {"Service": name}, f"==> {name} takes calls again")
+    out_result(parsed, {"Service": name, "Drained": False}, f"==> {name} takes calls again")
 
 
 def _name(parsed: Parsed) -> str:

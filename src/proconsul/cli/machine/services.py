@@ -136,7 +136,7 @@ def add(parsed: Parsed) -> None:
             return
         service = lifecycle.add(machine, request, out)
         added_service.finish(machine, service, parsed["wait"])
-    out_result(parsed, added_service.document(service))
+    out_result(parsed, added_service.document(machine, service))
 
 
 @command(DIR_FLAG, JSON_FLAG, usage="NAME|ID [options]")

@@ -31,13 +31,13 @@ def run(parsed: Parsed, executor: Executor) -> None:
             "Keep the keys and tokens beside these directories secret: they give access to the whole"
             " datacenter."
         )
-    document = {
+    document: dict[str, object] = {
         "DryRun": executor.is_dry_run,
         "Datacenter": parsed["datacenter"],
         "Directory": str(directory),
         "Nodes": [machine.name for machine in machines],
     }
-    out_result(parsed, document)
+    out_result(parsed, document | ({"Steps": executor.steps} if executor.is_dry_run else {}))
 
 
 def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[AgentMachine]:

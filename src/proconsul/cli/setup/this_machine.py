@@ -29,11 +29,13 @@ def run(parsed: Parsed, executor: Executor) -> None:
         if not result.spec.starts_units:
             _print_commands(result)
         _print_next_steps(result)
-    out_result(parsed, _document(result) if result else {"DryRun": True})
+    out_result(parsed, _document(result) if result else {"DryRun": True, "Steps": executor.steps})
 
 
 def _document(result: SetupResult) -> dict[str, object]:
+    """`Commands` has what another service manager must run. It is empty if the units were started."""
     spec = result.spec
+    commands = result.agent_command(), result.gateway_command(), result.edge_command()
     return {
         "DryRun": False,
         "Datacenter": spec.datacenter,
@@ -41,6 +43,7 @@ def _document(result: SetupResult) -> dict[str, object]:
         "Roles": spec.roles,
         "Directory": str(spec.config),
         "FirstRun": result.is_first_run,
+        "Commands": [] if spec.starts_units else list(filter(None, commands)),
     }
 
 

@@ -44,6 +44,8 @@ class Executor:
     """Set by the action that creates them or enrols the machine. A plan never contains them."""
     config: AgentConfig = field(init=False)
     """Set by `LoadSettings`."""
+    steps: list[str] = field(init=False, default_factory=list)
+    """Set by a dry run: the descriptions of the actions, in order. They have no secret."""
 
     def run(self, plan: Sequence[HostAction]) -> None:
         """Applies the actions in order until one raises. A dry run checks and reports them instead."""
@@ -53,8 +55,8 @@ class Executor:
             return
         for action in plan:
             action.check(self)
-        steps = list(filter(None, (action.describe() for action in plan)))
-        outlook = "take these steps:" if steps else "do nothing."
+        self.steps = list(filter(None, (action.describe() for action in plan)))
+        outlook = "take these steps:" if self.steps else "do nothing."
         self.report(f"==> Nothing was changed. Without -dry-run, the command would {outlook}")
-        for number, step in enumerate(steps, 1):
+        for number, step in enumerate(self.steps, 1):
             self.report(f"{number:>3}. {step}")
