@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 from unittest import mock
 
@@ -209,7 +210,7 @@ def test_status_names_a_site_that_lags_and_it_catches_up_without_tombstones(
     federation.cut_link("dc1", "dc2")
     write(s1, {"prices/apple": None, "prices/plum": "1"})
     federation.sleep(15)
-    assert findings_at(s1)["dc1", "keys-lag"].endswith("to be up to date in dc2")
+    assert findings_at(s1)["dc2", "keys-lag"].endswith("to be up to date in dc2")
     assert "to be up to date in dc2" in " ".join(s1.status().output.split())
     t1.restart()
     s1.restart()
@@ -332,6 +333,7 @@ def test_a_forced_promotion_deletes_no_key_that_the_new_primary_missed(
     if lagging == "t1":
         diverged = {("dc1", "keys-diverged"), ("dc3", "keys-diverged")}
         federation.until(lambda: diverged <= findings_at(t1).keys())
+        assert "(keys-diverged)" in t1.try_run("federation status dc3").output
         assert keys_at(s1) == keys_at(u1) == latest
         write(t1, latest)
         federation.sleep(5)
@@ -410,7 +412,11 @@ def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> No
         federation.until(t1.is_ready)
         share_prices(federation)
         federation.sleep(15)
-        assert [*findings_at(federation["s1"])] == [("dc1", "keys-lag")]
+        assert [*findings_at(federation["s1"])] == [("dc2", "keys-lag")]
+        (site,) = federation["s1"].get("/v1/internal/federation/findings?site=dc2")["Sites"]
+        assert [row["Cause"] for row in site["Findings"]] == ["keys-lag"]
+        scraped = federation["s1"].http("GET", "/v1/internal/federation/metrics").body.decode()
+        assert re.findall(r'site="(\w+)",cause="keys-lag"', scraped) == ["dc2"]
         assert not keys_at(t1)
     t1.restart()
     await_keys(t1, PRICES)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.cli.reports import table
 from proconsul.config.goflags import bool_flag
+from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.federation.status.reports import HEALTH
 from proconsul.federation.status.status_report import DatacenterRow, FederationStatus
 from proconsul.util.listing import TABULATED_MAX, some_names
@@ -54,12 +55,12 @@ def notable_rows(report: FederationStatus) -> list[DatacenterRow]:
 
 
 def _faults(row: DatacenterRow) -> set[str]:
-    """Returns the IDs of a row's faults. Those of health checks are made unique by the datacenter."""
+    """Returns the IDs of a row's faults. Those of health checks, except a lag, are unique by datacenter."""
     gateways = row.local_gateways() if row.local or not row.is_direct else ()
     members = () if row.is_cut else (*row.servers, *gateways)
     return {
         f"{probe.fault}/{row.datacenter}"
-        if probe.part == HEALTH or not probe.fault
+        if (probe.part == HEALTH and probe.cause != KEYS_LAG.code) or not probe.fault
         else probe.fault
         for probe in (row, *row.problems, *row.findings, *row.warnings, *members)
         if probe.cause

@@ -52,12 +52,13 @@ _DASH = "-"
     failed=2,
 )
 def show(parsed: Parsed) -> int:
-    """Shows every datacenter as seen from the agent's server: reachable, or which hop on
-    the way fails, why, what to do about it, and which services are affected.
+    """Shows every datacenter as seen from the agent's server: reachable, or which hop
+    fails, why, what to do about it, and which services are affected.
     The exit status is 0 if all are reachable in both directions, their servers advance,
     replicate and agree on the primary, and the clocks, certificates and tokens of all
     listed machines are right, and all cluster peerings work. It is 1 otherwise, and 2 if
     the agent did not answer. An often-offline datacenter that is away is no fault.
+    Services without a healthy instance are listed, but do not change the exit status.
 
     $ proconsul federation status
     $ proconsul federation status -format json
@@ -156,6 +157,7 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
         shown = report.services if shows_all else report.services[:TABULATED_MAX]
         yield f"\nServices without a healthy instance ({len(shown)} of {len(report.services)}):"
         yield from with_remedies(shown)
+        yield "The exit status ignores these. That of `proconsul federation status SITE` does not."
 
 
 def _findings(ranked: Sequence[RankedFinding]) -> Iterator[str]:

@@ -55,19 +55,22 @@ class SiteCollector:
         if request.follow:
             results = await self.watch.latest(names)
         else:
-            results = await self.watch.read_once(names, () if request.only_services else shown)
+            in_full = () if request.only_services else {*shown, primary}
+            results = await self.watch.read_once(names, in_full)
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
         is_branch = context.is_branch  # It does not know all datacenters.
         outages = await compute(find_outages, reports, lambda n: is_branch or n in known, silent)
         outages = [outage for outage in outages if outage.site in shown]
         may_read = await self._service_reader(request.token, authorizer, outages, reports)
+        lags = {row.datacenter: [row] for row in reports.get(primary, SiteReport()).lagging}
         found: dict[str, list[Finding]] = {name: [] for name in shown}
         for name in shown:
             if isinstance(result := results[name], NoReport):
                 found[name].append(self._absence(name, result))
             elif not request.only_services:
-                found[name] += (self._own_finding(row, name, authorizer) for row in result.findings)
+                rows = *result.findings, *lags.get(name, ())
+                found[name] += (self._own_finding(row, name, authorizer) for row in rows)
         for outage in outages:
             found[outage.site].append(outage.finding(may_read))
         last_seen = self._parts.recorder.last_seen

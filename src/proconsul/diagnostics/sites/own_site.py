@@ -22,6 +22,7 @@ from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
@@ -96,10 +97,14 @@ class OwnSite:
         findings = () if request.only_services else await self._findings(request)
         report = replace(
             await self._services,
-            findings=findings,
+            findings=tuple(row for row in findings if not self._is_of_other_site(row)),
+            lagging=tuple(filter(self._is_of_other_site, findings)),
             default_allow=context.config.acl.allows_by_default,
         )
         return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
+
+    def _is_of_other_site(self, row: FindingRow) -> bool:
+        return row.cause == KEYS_LAG.code and row.datacenter != self._context.datacenter
 
     async def _findings(self, request: SiteReportRequest) -> tuple[FindingRow, ...]:
         """An inspection that hangs, as on a dead disk, must not leave the last report in force."""
@@ -192,7 +197,8 @@ class OwnSite:
                 response = await self._parts.routes.send(
                     server.destination, methods.STATUS_FINDINGS.name, body, self._clock() + SERVER_S
                 )
-                return [received(row, here) for row in decode(response, SiteReport).findings]
+                rows = decode(response, SiteReport).findings
+                return [received(row, row.datacenter or here) for row in rows]
             except UnknownMethodError:
                 reason = f"the server {node} is too old to report on its health"
                 remedy = investigate(f"upgrade proconsul on {node}")
@@ -209,7 +215,7 @@ class OwnSite:
         inspection = await parts.reporter.inspection(is_quiet=False)
         found = [row.finding(here) for row in inspection.findings]
         for row in inspection.warnings:
-            finding = row.finding(here)
+            finding = row.finding(row.datacenter or here)
             is_lowered = finding.severity.is_fault
             found.append(replace(finding, severity=Severity.WARNING) if is_lowered else finding)
         found += low_disk(await disk_of(context), here, node)

@@ -81,6 +81,8 @@ class SiteReport(GoStruct, frozen=True):
     """The lower-case names that take calls from the mesh. None if they are too many, or not known."""
     default_allow: bool = False
     """The default ACL policy of the site."""
+    lagging: tuple[FindingRow, ...] = ()
+    """The primary's findings about other sites whose shared keys lag. Each has at most one."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
@@ -103,7 +105,8 @@ class SiteReport(GoStruct, frozen=True):
     def indexed(self) -> SiteReport:
         """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
         findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
-        content = ascii((findings, self.down, self.paths, self.serving, self.default_allow))
+        lags = [row.datacenter for row in self.lagging]
+        content = ascii((findings, lags, self.down, self.paths, self.serving, self.default_allow))
         return replace(
             self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1
         )

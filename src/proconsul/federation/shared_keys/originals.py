@@ -31,6 +31,7 @@ from proconsul.server.kv.shares import present_term
 from proconsul.server.reads import with_meta
 from proconsul.state.watch import Watch
 from proconsul.util.goquote import go_quote
+from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
 
 LAG_S = 10.0
@@ -189,28 +190,32 @@ class Originals:
         self._changed.fire()
 
     def findings(self) -> Iterator[Finding]:
-        """Yields the suspended prefixes, and for each other one the datacenters that lag."""
-        context = self._context
-        now_s = asyncio.get_running_loop().time()
-        for share in self._shares.values():
+        """Yields one finding for each suspended prefix, and one for each datacenter that lags."""
+        known = self._datacenters() if self._shares else set()
+        prefixes: dict[str, list[str]] = {}
+        for prefix, share in self._shares.items():
             if share.problem:
                 yield share.problem
                 continue
-            entry = share.entry
-            known = self._datacenters()
-            is_branch = context.membership.roles.is_branch
-            sites = {name for name in known if entry.includes(name, is_branch=is_branch(name))}
-            sites = sites.union(entry.datacenters or ()) - {WILDCARD, context.datacenter}
-            lagging = [
-                name if name in known else f"{name} (no such datacenter)"
-                for name in sorted(sites)
-                if now_s - (share.behind_s.get(name, share.began_s) or now_s) >= LAG_S
-            ]
-            if lagging:
-                yield replication.KEYS_LAG.found(
-                    f"the shared keys under {go_quote(entry.prefix)} are not known to be up to date"
-                    f" in {', '.join(lagging)}"
-                )
+            for site in self._lagging(share, known):
+                prefixes.setdefault(site, []).append(go_quote(prefix))
+        for site, lacked in sorted(prefixes.items()):
+            place = site if site in known else f"{site} (no such datacenter)"
+            yield replication.KEYS_LAG.found(
+                f"the shared keys under {some_names(lacked)} are not known to be up to date in {place}",
+                datacenter=site if site in known else "",
+            )
+
+    def _lagging(self, share: _Share, known: set[str]) -> Iterator[str]:
+        """Yields the datacenters that have lacked a change for `LAG_S`, including misspelled ones."""
+        entry = share.entry
+        is_branch = self._context.membership.roles.is_branch
+        now_s = asyncio.get_running_loop().time()
+        sites = {name for name in known if entry.includes(name, is_branch=is_branch(name))}
+        for site in sites.union(entry.datacenters or ()) - {WILDCARD, self._context.datacenter}:
+            since_s = share.behind_s.get(site, share.began_s)
+            if since_s is not None and now_s - since_s >= LAG_S:
+                yield site
 
 
 def _tag(shares: list[_Share]) -> str:

@@ -19,6 +19,7 @@ from proconsul.federation.status.blame import with_isolation
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
+from proconsul.federation.status.health.verdict import with_lag_at_sites
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
@@ -94,6 +95,7 @@ class _ProbeRound:
             list(self._relays.with_return_routes(rows)), self._server.datacenter
         )
         joined = [with_likely_cause(row, self._server) for row in joined]
+        joined = with_lag_at_sites(joined)
         return tuple(sorted(joined, key=lambda row: row.datacenter))
 
     def _start(self, name: str) -> DatacenterStatus:

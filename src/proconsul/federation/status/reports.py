@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
 from proconsul.domain.diagnosis.causes import routes, storage
+from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
 from proconsul.domain.federation.states import InspectRequest
@@ -51,8 +52,9 @@ class Probe(FindingRow, frozen=True):
 
     @classmethod
     def of_health(cls, finding: Finding) -> Self:
-        """Returns the row of a finding that is not about a route."""
+        """Returns the row of a finding that is not about a route. Only a lag names its datacenter."""
         return cls(
+            datacenter=finding.datacenter if finding.cause is KEYS_LAG else "",
             part=HEALTH,
             cause=finding.cause.code,
             reason=finding.reason,

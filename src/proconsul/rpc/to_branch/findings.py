@@ -48,6 +48,7 @@ OWN_CAUSES = {
         machine.SERVICE_NOT_RESTORED,
         replication.FAILS,
         replication.KEYS_CONFLICT,
+        replication.KEYS_DIVERGED,
         routes.CLOCK_SKEW,
         routes.DETOUR,
         routes.NO_LEADER,
@@ -56,7 +57,7 @@ OWN_CAUSES = {
         snapshots.OVERDUE,
     )
 }
-"""The causes whose remedies change nothing outside the branch, and disclose no secret to it."""
+"""The causes that a branch may name. No remedy discloses a secret to it, or has a command for elsewhere."""
 
 
 def quoted_reason(branch: str, reason: str) -> str:
@@ -82,6 +83,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         down=tuple(down),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
+        lagging=(),
         default_allow=False,
     )
 

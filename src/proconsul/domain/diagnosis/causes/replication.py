@@ -78,11 +78,12 @@ KEYS_LAG = Cause(
     "keys-lag",
     Component.REPLICATION,
     Severity.WARNING,
-    "Datacenters lack changes to shared keys.",
+    "A datacenter lacks changes to shared keys.",
     investigate(
-        "a datacenter catches up by itself once it is connected. If it is, look for its own findings,"
+        "it catches up by itself once it is connected. If it is connected, look at its other findings,"
         " and check that its servers are newer than proconsul 0.2.0"
     ),
+    follows_from=(*routes.CUTS, routes.OFFLINE),
 )
 KEYS_CONFLICT = Cause(
     "keys-conflict",
@@ -101,9 +102,9 @@ KEYS_DIVERGED = Cause(
     Severity.CRITICAL,
     "A copy of shared keys is kept as it is, because it may be newer than that of a promoted primary.",
     investigate(
-        "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. To keep keys that you trust,"
-        " `kv import` them in the primary. To give them up, delete the shared-keys entry, and write it"
-        " again with OverwriteLocalKeys"
+        "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. Write the changes that you"
+        " recognise in the primary, but import nothing unread from a branch. To discard the others,"
+        " delete the shared-keys entry, and write it again with OverwriteLocalKeys"
     ),
 )
 KEYS_SUSPENDED = Cause(

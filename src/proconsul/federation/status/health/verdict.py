@@ -12,6 +12,7 @@ from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.diagnosis.causes import health, replication, routes
+from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Cause, Component
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.remedies import (
@@ -114,6 +115,26 @@ def with_findings(
     warnings = *row.warnings, *(WarningRow(**asdict(warning)) for warning in distinct.values())
     row = replace(row, findings=tuple(findings), warnings=warnings, has_peers=has_peers)
     return _with_standing(row, inspections)
+
+
+def with_lag_at_sites(rows: Sequence[DatacenterRow]) -> Sequence[DatacenterRow]:
+    """Moves the primary's warnings about lagging shared keys to the rows of the sites that lag."""
+    others = {row.datacenter for row in rows if not row.primary}
+    lags = {
+        warning.datacenter: warning
+        for row in rows
+        if row.primary
+        for warning in row.warnings
+        if warning.cause == KEYS_LAG.code and warning.datacenter in others
+    }
+
+    def moved(row: DatacenterRow) -> DatacenterRow:
+        if lag := lags.get(row.datacenter):
+            return replace(row, warnings=(*row.warnings, lag))
+        kept = (warning for warning in row.warnings if lags.get(warning.datacenter) is not warning)
+        return replace(row, warnings=tuple(kept))
+
+    return [moved(row) for row in rows] if lags else rows
 
 
 def _with_standing(row: DatacenterRow, inspections: Sequence[Inspection]) -> DatacenterRow:
