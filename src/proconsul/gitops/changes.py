@@ -20,7 +20,7 @@ from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.publishing.changes import AUTHOR
 
 APPLIED = "proconsul-applied"
-"""The key of the note. Its value is the owner and the digest, with a space between them."""
+"""The key of the note. Its value is `OWNER DIGEST` or `OWNER/FOLDER DIGEST`."""
 ACME = "ACME"
 
 Versions: TypeAlias = dict[EntryKey, EntryVersion]
@@ -39,13 +39,15 @@ class Ownership:
 
     owner: str
     exported: Mapping[EntryKey, ExportedVersion]
+    folders: tuple[str, ...] = ()
+    """Unless the owner was chosen, the names of the directory and then of those above it."""
 
     def other_manager(self, stored: EntryVersion) -> str:
         """Names the other directory or command that manages an entry, or returns ""."""
         entry = stored.entry
         if isinstance(entry, kinds.InlineCertificateConfigEntry) and is_issued(entry):
             return ACME
-        if owner := _applied(stored)[0]:
+        if owner := _applied(stored).owner:
             return "" if owner == self.owner else f"-owner {owner}"
         author = (entry.meta or {}).get("managed-by", "")
         if isinstance(entry, kinds.ServiceIntentionsConfigEntry):
@@ -66,16 +68,40 @@ class Ownership:
         exported = self.exported.get(version.key)
         if exported is not None and exported.digest == version.digest:
             return True
-        return stored is not None and _applied(stored) == (self.owner, version.digest)
+        return stored is not None and self.has_applied(version, stored)
+
+    def has_applied(self, version: EntryVersion, stored: EntryVersion) -> bool:
+        """Returns True if these contents were last applied over the `stored` entry."""
+        note = _applied(stored)
+        return (note.owner, note.digest) == (self.owner, version.digest)
 
     def mark(self, wanted: EntryVersion) -> str:
         """Returns the note for an entry that the directory writes."""
-        return f"{self.owner} {wanted.digest}"
+        return f"{'/'.join((self.owner, *self.folders[:1]))} {wanted.digest}"
+
+    def other_folder(self, wanted: Versions, stored: Versions) -> str:
+        """Names another directory with the same default owner whose entries `-prune` would delete.
+
+        A directory that has one of its entries counts as a copy of it, unless it lies below it.
+        """
+        if not self.folders:
+            return ""
+        origins = {key: _applied(row).folder for key, row in stored.items() if self.manages(row)}
+        copied = {origins.get(key) for key in wanted}.difference(self.folders[1:])
+        pruned = {origins[key] for key in origins.keys() - wanted.keys() - self.exported.keys()}
+        return min(pruned - copied - {"", self.folders[0]}, default="")
 
 
-def _applied(stored: EntryVersion) -> tuple[str, str]:
-    owner, _, digest = stored.notes.get(APPLIED, "").rpartition(" ")
-    return owner, digest
+class _AppliedNote(NamedTuple):
+    owner: str
+    folder: str
+    digest: str
+
+
+def _applied(stored: EntryVersion) -> _AppliedNote:
+    writer, _, digest = stored.notes.get(APPLIED, "").rpartition(" ")
+    owner, _, folder = writer.partition("/")
+    return _AppliedNote(owner, folder, digest)
 
 
 @dataclass(frozen=True, repr=False)
@@ -140,7 +166,10 @@ def compare(
         if old is None:
             yield PlannedChange(new, None, ownership.mark(new))
         elif not new.is_like(old):
-            yield PlannedChange(new, old, ownership.mark(new), _conflict(old, ownership))
+            conflict = _conflict(old, ownership)
+            if new.digest == old.digest and not ownership.has_applied(old, old):
+                conflict = conflict or "has another secret key, which may be newer than the export"
+            yield PlannedChange(new, old, ownership.mark(new), conflict)
         elif _needs_adoption(old, ownership, forces=forces):
             yield PlannedChange(new, old, ownership.mark(new))
     for key in reversed(keys) if prunes else ():

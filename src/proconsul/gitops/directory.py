@@ -13,15 +13,17 @@ from urllib.parse import quote
 import msgspec
 
 from proconsul.config.errors import SettingError
-from proconsul.config.sources import parse_object
+from proconsul.config.sources import MAX_FILE_BYTES, parse_object
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.gitops.changes import ACME, ExportedVersion, Ownership, Versions
 from proconsul.gitops.documents import EntryVersion
 from proconsul.gitops.primary import is_derived
 from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.runtime import regular_file
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
+from proconsul.wire import hcl
 
 EXPORTED = ".exported"
 """The file in which `export` notes what it has read."""
@@ -41,9 +43,11 @@ class EntryDirectory:
     """The files in YAML, which their author may take for entries."""
 
 
-def load(root: Path, owner: str) -> EntryDirectory:
+def load(root: Path, owner: str, *, is_default_owner: bool) -> EntryDirectory:
     """Reads all files in HCL and JSON below `root`, except hidden ones. The error names every bad file."""
-    directory = EntryDirectory(root, Ownership(owner, _read_exported(root / EXPORTED)))
+    names = reversed(Path(os.path.abspath(root)).parts) if is_default_owner else ()
+    folders = tuple(_file_name(name) for name in names)
+    directory = EntryDirectory(root, Ownership(owner, _read_exported(root / EXPORTED), folders))
     problems = []
     for path in _files(root, ()):
         if path.suffix.lower() in (".yaml", ".yml"):
@@ -84,8 +88,16 @@ def _files(folder: Path, above: tuple[Path, ...]) -> Iterator[Path]:
 
 def _read_entry(path: Path) -> EntryVersion:
     with file_errors("Cannot read an entry", str(path)):
-        text = path.read_text(encoding="utf-8", errors="surrogateescape")
-    raw = parse_object(text, "json" if text.lstrip().startswith("{") else "hcl", "it")
+        text = regular_file.read(path, MAX_FILE_BYTES).decode("utf-8-sig", "surrogateescape")
+    is_json = text.lstrip().startswith("{")
+    raw = parse_object(text, "json" if is_json else "hcl", "it")
+    if raw and not is_json:
+        # HCL would join the blocks of several entries, and so give the last one the others' sources.
+        keys = [
+            item.keys[0].value.lower() for item in hcl.parse(text, chars_max=MAX_FILE_BYTES).items
+        ]
+        if keys.count("kind") > 1 or keys.count("name") > 1:
+            raise ConfigEntryError("it has several entries: give each its own file")
     raw.pop("Status", None)  # from `config read`
     return EntryVersion.of(raw)
 
@@ -94,7 +106,7 @@ def _read_exported(path: Path) -> dict[EntryKey, ExportedVersion]:
     if not os.path.exists(path):
         return {}
     with file_errors("Cannot read the record of the export", str(path)):
-        lines = path.read_bytes().splitlines()
+        lines = regular_file.read(path).splitlines()
     try:
         rows = [msgspec.json.decode(line, type=tuple[str, str, str, int]) for line in lines]
     except msgspec.DecodeError:
@@ -131,16 +143,19 @@ def export(
         str(directory.paths[key])
         for key in stale
         if not directory.ownership.has_seen(files[key], stored.get(key))
+        or (key in stored and files[key].digest == stored[key].digest)  # Only a secret differs.
     ]
     if edited and not forces:
         raise CommandError(
             f"These files differ from the primary, and may have changes that were never applied:"
             f" {some_names(edited)}\nCommit or apply them. Then -force replaces or removes them"
         )
+    replaced = set(stale)
     for key, version in result.exported.items():
         if key not in files or key in stale or (with_keys and files[key].lacks_secrets):
             result.written.append(_write_entry(directory, version, with_keys=with_keys))
-    for key in stale:
+            replaced.add(key)
+    for key in sorted(replaced & files.keys()):
         if (path := directory.paths[key]) not in result.written:
             with file_errors("Cannot remove an entry", str(path)):
                 path.unlink()
@@ -169,15 +184,20 @@ def _write_entry(directory: EntryDirectory, version: EntryVersion, *, with_keys:
         path = known.with_suffix(".json")
     else:
         kind, name = version.key
-        stem = "_all" if name == "*" else quote(name, safe="", errors="surrogateescape")
-        stem = f"%2E{stem[1:]}" if stem.startswith(".") else stem
-        path = directory.root / kind / f"{stem[:_STEM_CHARS_MAX]}.json"
+        stem = "_all" if name == "*" else _file_name(name)
+        path = directory.root / kind / f"{stem}.json"
     while path != known and os.path.lexists(path):  # It has another entry.
         path = path.with_name(f"{path.stem}_.json")
     document = version.document if with_keys else version.public
     text = json.dumps(document, indent=2, ensure_ascii=False)
     _write(path, f"{text}\n", is_secret=document != version.public)
     return path
+
+
+def _file_name(name: str) -> str:
+    """Returns one short word of ASCII, which does not hide a file."""
+    word = quote(name, safe="", errors="surrogateescape")
+    return (f"%2E{word[1:]}" if word.startswith(".") else word)[:_STEM_CHARS_MAX]
 
 
 def _write(path: Path, text: str, *, is_secret: bool = False) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -87,6 +88,8 @@ async def test_hcl_and_json_in_any_folder_are_applied_once(desk: Desk, tmp_path:
         ('kind = "service-intentions"\nname = "b"', "At least one source"),
         ('kind = "service-router"\nname = "b"', "does not permit advanced routing"),
         ('kind = "bound-api-gateway"\nname = "b"', "only servers write"),
+        ('kind = "service-defaults"\nname = "b"\nname = "c"', "several entries"),
+        ('Kind = "mesh"\nkind = "service-defaults"\nname = "c"', "several entries"),
     ],
 )
 async def test_one_bad_file_stops_all_writes(desk: Desk, text: str, error: str) -> None:
@@ -142,6 +145,31 @@ async def test_an_empty_or_unreadable_directory_deletes_nothing_unasked(desk: De
     desk.hold([])
     await desk.run("apply -prune -yes")
     assert not names(desk)
+
+
+async def test_a_pipe_is_refused_and_a_byte_order_mark_is_not(desk: Desk) -> None:
+    (desk.root / "web.json").write_text(json.dumps(protocol("web")), "utf-8-sig")
+    await desk.run("apply")
+    os.mkfifo(desk.root / "pipe.json")
+    assert "pipe.json" in await desk.refused("apply")
+
+
+@pytest.mark.parametrize(
+    ("folder", "kept", "is_asked"),
+    [("other", "new", True), ("policy/team", "web", True), ("copy", "web", False)],
+)
+async def test_prune_in_a_wrong_directory_needs_a_confirmation(
+    desk: Desk, tmp_path: Path, folder: str, kept: str, is_asked: bool
+) -> None:
+    await desk.order(protocol("web"), protocol("db"))
+    desk.root = tmp_path / folder
+    desk.root.mkdir()
+    desk.hold([protocol(kept)])
+    await desk.run("apply")
+    if is_asked:
+        assert "from the directory policy" in await desk.refused("apply -prune")
+    await desk.run("apply -prune" + " -yes" * is_asked)
+    assert names(desk) == {kept}
 
 
 async def test_another_clone_continues_without_force(desk: Desk, tmp_path: Path) -> None:
@@ -275,6 +303,29 @@ async def test_secret_keys_are_exported_only_on_request_and_never_lost(
     assert {path.stat().st_mode & 0o777 for path in desk.root.glob("*/*")} == {0o600}
     desk.primary = PrimaryInMemory()
     await desk.run("apply")
+
+
+async def test_a_secret_that_alone_differs_is_lost_on_neither_side(desk: Desk) -> None:
+    old, new = (
+        {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": key_set(secret, field="k")}
+        for secret in ("older", "newer")
+    )
+    await desk.primary.write(old)
+    await desk.run("export -private-keys")
+    await desk.primary.write(new)
+    assert "another secret key" in await desk.refused("apply")
+    assert "login.json" in await desk.refused("export")
+    await desk.run("apply -force")
+    assert await desk.order(new) == ["Change the jwt-provider login"]
+
+
+async def test_an_export_with_keys_replaces_a_file_in_hcl(desk: Desk, certificate: Json) -> None:
+    await desk.primary.write(certificate)
+    fields = certificate | {"PrivateKey": "<hidden>"}
+    lines = (f"{name} = {json.dumps(value)}" for name, value in fields.items())
+    (desk.root / "site.hcl").write_text("\n".join(lines))
+    await desk.run("export -private-keys")
+    assert [path.name for path in desk.root.glob("site.*")] == ["site.json"]
 
 
 async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: Desk) -> None:

@@ -15,6 +15,7 @@ from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
+from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.gitops.changes import PlannedChange, Versions
@@ -96,7 +97,9 @@ def diff(parsed: Parsed) -> int:
 
 @command(
     _PRUNE,
-    bool_flag("yes", "With -prune, accept a directory without entries."),
+    bool_flag(
+        "yes", "With -prune, accept a directory that is empty, or seems to be the wrong one."
+    ),
     bool_flag("force", "Also replace or delete entries that were written in another way."),
     *_COMMON,
     usage=_USAGE,
@@ -119,8 +122,8 @@ def apply(parsed: Parsed) -> None:
             + "\n`proconsul config diff` shows them. Copy them into the files, or add -force"
         )
     plan = _plan(directory, primary, stored, changes)
-    if changes and not (directory.versions or parsed["yes"]):
-        _confirm_emptying(directory.root, len(changes))
+    if parsed["prune"] and changes and not parsed["yes"]:
+        _confirm_pruning(directory, stored, len(changes))
     carry_out(plan, primary, _announce)
     _advise(primary.client, plan.changes)
     summary = f"==> Changes applied: {len(changes)}" if changes else "==> Nothing to change"
@@ -143,7 +146,7 @@ def _read(
     if creates:
         with file_errors("Cannot create the directory", str(root)):
             root.mkdir(parents=True, exist_ok=True)
-    directory = load(root, parsed["owner"])
+    directory = load(root, parsed["owner"], is_default_owner="owner" not in parsed.given)
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
     return directory, primary, stored
@@ -191,8 +194,17 @@ def _plan(
     return plan
 
 
-def _confirm_emptying(root: Path, count: int) -> None:
-    effect = f"{root} has no entries, so -prune would delete all {count} that it manages"
+def _confirm_pruning(directory: EntryDirectory, stored: Versions, count: int) -> None:
+    root = directory.root
+    if not directory.versions:
+        effect = f"{root} has no entries, so -prune would delete all {count} that it manages"
+    elif other := directory.ownership.other_folder(directory.versions, stored):
+        effect = (
+            f"-prune would delete entries from the directory {printable(other)}, because {root} has"
+            " no -owner of its own"
+        )
+    else:
+        return
     if sys.stdin.isatty():
         out(f"{effect}.\nDelete them? [y/N]")
         if sys.stdin.readline().strip().lower() in ("y", "yes"):
