@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from proconsul.cli.main import main
 from proconsul.client.models import AgentService
 from proconsul.client.settings import read_settings
 from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
+from proconsul.domain.mesh.ca.spiffe import SigningId
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.builtin_proxy.single_call import SingleCall
@@ -151,6 +153,12 @@ async def test_only_the_named_service_of_the_called_site_under_its_own_root_is_b
         assert (await mesh.call() == "hello") == is_genuine, (claimed, signer, service)
 
 
+async def test_another_mesh_under_the_same_root_is_not_believed(mesh: Mesh) -> None:
+    mesh.leads_to("dc2")
+    mesh.leaf = replace(FEDERATION, trust=SigningId("other")).leaf("ssh", datacenter="dc2")
+    assert "the certificate of spiffe://other.consul" in await mesh.call()
+
+
 async def test_the_catalog_of_a_branch_cannot_hide_its_forged_certificate(mesh: Mesh) -> None:
     mesh.leads_to("shop1")
     mesh.answers_as("dc2", "shop1")
@@ -226,6 +234,13 @@ async def test_calls_fail_over_unless_the_datacenter_is_named(mesh: Mesh) -> Non
     mesh.answers_as("dc2")
     assert await mesh.call() == "hello"
     assert "Cannot reach ssh in dc1" in await mesh.call(CalledService("ssh", "dc1", is_pinned=True))
+
+
+async def test_a_redirect_leads_to_no_other_site_than_the_named_one(mesh: Mesh) -> None:
+    mesh.leads_to("shop2")
+    mesh.answers_as("shop2")
+    assert await mesh.call() == "hello"
+    assert "in shop1 to shop2" in await mesh.call(CalledService("ssh", "shop1", is_pinned=True))
 
 
 async def test_a_named_site_is_called_without_asking_its_servers(mesh: Mesh) -> None:

@@ -101,7 +101,7 @@ class MeshDialer:
         raise DialError(reason, route)
 
     async def _dial(self, route: DialRoute, address: Address) -> PushStream:
-        """Raises `StreamError`, also if another service or another datacenter answers."""
+        """Raises `StreamError`, also if another service, datacenter or mesh answers."""
         deadline = asyncio.get_running_loop().time() + self._timeout_s
         context = self._certificates.calling(route.datacenter)
         # Mesh gateways and terminating gateways choose the service by this name.
@@ -115,7 +115,11 @@ class MeshDialer:
         )
         try:
             shown = service_of(callee.peer)
-            if (shown.service.lower(), shown.datacenter) != (route.service, route.datacenter):
+            is_named = (shown.service.lower(), shown.datacenter) == (
+                route.service,
+                route.datacenter,
+            )
+            if not (is_named and shown.host.lower() in self._certificates.trust_domains):
                 raise StreamError(f"it has the certificate of {shown.uri}")
         except StreamError:
             callee.abort()

@@ -63,7 +63,7 @@ class RouteLookup:
         self._certificates = certificates
 
     async def targets(self, callee: CalledService) -> list[DiscoveryTarget]:
-        """Returns the targets of a service in the order of failover. Raises `CommandError` for a peer."""
+        """Returns the targets of a service in the order of failover. Raises `CommandError`."""
         call = calls.mesh.discovery_chain_with_overrides(
             callee.name,
             compile_dc=callee.datacenter,
@@ -80,6 +80,11 @@ class RouteLookup:
         targets = [chain.targets[key] for key in keys if not chain.targets[key].peer]
         if not targets:
             raise CommandError(f"{callee.name} leads to a cluster peer, which only Envoy can call")
+        if callee.is_pinned and (other := targets[0].datacenter) != callee.datacenter:
+            raise CommandError(
+                f"A config entry redirects {callee.name} in {callee.datacenter} to {other}, but a call"
+                f" to a named datacenter goes nowhere else. Name {other}, or leave the datacenter out"
+            )
         return targets
 
     async def to_target(self, target: DiscoveryTarget, *, is_pinned: bool) -> DialRoute:
