@@ -120,7 +120,7 @@ async def create(
         warnings,
         new=is_new(record, site),
         trust=inv.BRANCH if is_branch else inv.FULL,
-        declared=predecessors.remembered(record, site.datacenter, request.replaces),
+        declared=predecessor.services if predecessor else (),
     )
 
 

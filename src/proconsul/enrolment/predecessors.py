@@ -14,6 +14,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.row_maps import lookup
+from proconsul.enrolment.declarations.from_definitions import only_names, within_limits
 
 
 def _namesakes(record: Membership, datacenter: str, node: str) -> list[ListedMachine]:
@@ -69,7 +70,8 @@ def find_predecessor(record: Membership, datacenter: str, node: str) -> Predeces
         enrolled_s=machine.enrolled_s,
         roles=machine.roles,
         grants=tuple(name for name in granted if name != EDGE_SERVICE),
-        services=None if record.is_active(machine) else remembered(record, datacenter, node),
+        services=remembered(record, datacenter, node),
+        has_ended=not record.is_active(machine),
     )
 
 
@@ -93,20 +95,33 @@ def _is_pruned(record: Membership, former: Predecessor) -> bool:
 
 def carried_grants(record: Membership, former: Predecessor) -> tuple[str, ...]:
     """Returns those of an invitation's grants that nobody has withdrawn since."""
-    if _is_pruned(record, former) and former.services is None:
-        return ()  # It was active then, and its withdrawals were pruned with it.
+    return tuple(name for name in former.grants if _is_in_force(record, former, name))
+
+
+def _is_in_force(record: Membership, former: Predecessor, service: str) -> bool:
+    if _is_pruned(record, former) and not former.has_ended:
+        return False  # Its withdrawals were pruned with it.
     since = [
         row
         for row in _namesakes(record, former.datacenter, former.node)
         if row.enrolled_s >= former.enrolled_s
     ]
-    return tuple(name for name in former.grants if not _is_withdrawn(record, since, name))
+    return not _is_withdrawn(record, since, service)
 
 
 def inherited(
     record: Membership, machine: ListedMachine, predecessor: Predecessor | None
 ) -> tuple[ServiceDeclaration, ...]:
-    """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's."""
-    if predecessor and predecessor.services and _is_pruned(record, predecessor):
-        return predecessor.services
-    return remembered(record, machine.datacenter, machine.node)
+    """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's.
+
+    A stolen machine may declare other values after the operator has checked them. So those that were shown
+    stay, and of a later instance only the names are passed on.
+    """
+    latest = remembered(record, machine.datacenter, machine.node)
+    if predecessor is None:
+        return latest
+    shown = {
+        row.id: row for row in predecessor.services if _is_in_force(record, predecessor, row.name)
+    }
+    later = (only_names(row) for row in latest if row.id not in shown)
+    return tuple(within_limits([*shown.values(), *later]))

@@ -236,6 +236,21 @@ def test_an_invitation_outlasts_the_pruning_only_of_a_machine_that_had_ended() -
         assert predecessors.inherited(pruned, new.machine, named) == services
 
 
+def test_a_successor_gets_only_the_values_that_its_invitation_has_shown() -> None:
+    old = Shop("shop7")
+    new = Shop("shop7", enrolled_s=2)
+    record = old.record.merged(Membership.of(old.row(TILL), old.grant("till")))
+    named = predecessors.find_predecessor(record, "shop7", "box")
+    diverted = replace(TILL, address="192.0.2.66")
+    for declared, later in ((diverted, replace(diverted, id="more")), ["more"]), ((), []):
+        row = replace(old.row(*declared), version=old.row().version + 1)
+        changed = record.merged(Membership.of(row)).merged(new.record)
+        assert predecessors.inherited(changed, new.machine, named) == (
+            TILL,
+            *(ServiceDeclaration("till", name, omitted=("options",)) for name in later),
+        )
+
+
 def test_an_earlier_invitation_does_not_undo_the_withdrawal_from_a_successor() -> None:
     first = Shop("shop7")
     second = Shop("shop7", enrolled_s=2)

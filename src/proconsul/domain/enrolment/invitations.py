@@ -130,8 +130,10 @@ class Predecessor(msgspec.Struct, frozen=True):
     roles: tuple[str, ...]
     grants: tuple[str, ...]
     """Its names when the invitation was created. The operator has seen these, so no later one is carried."""
-    services: tuple[ServiceDeclaration, ...] | None
-    """Its declarations if it had ended by then, since it may be pruned before its successor arrives."""
+    services: tuple[ServiceDeclaration, ...]
+    """Its declarations at that time, which the operator has seen, too."""
+    has_ended: bool
+    """False if it was still a member then."""
 
 
 class Invitation(msgspec.Struct, frozen=True):

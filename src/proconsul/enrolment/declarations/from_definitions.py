@@ -125,7 +125,7 @@ def _validated(service: ServiceDeclaration) -> ServiceDeclaration:
         valid = {row.name.lower(): row for row in service.upstreams if row.is_valid}
         service = replace(_omitting(service, ["-upstream"]), upstreams=tuple(valid.values()))
     invalid = service.invalid_parts()
-    return _only_names(service) if ALL_OPTIONS in invalid else _omitting(service, invalid)
+    return only_names(service) if ALL_OPTIONS in invalid else _omitting(service, invalid)
 
 
 def _omitting(service: ServiceDeclaration, flags: Iterable[str]) -> ServiceDeclaration:
@@ -136,7 +136,8 @@ def _omitting(service: ServiceDeclaration, flags: Iterable[str]) -> ServiceDecla
     return service
 
 
-def _only_names(service: ServiceDeclaration) -> ServiceDeclaration:
+def only_names(service: ServiceDeclaration) -> ServiceDeclaration:
+    """Returns a declaration that reports the instance as missing, but cannot restore it."""
     return ServiceDeclaration(service.name, service.id, omitted=(ALL_OPTIONS,))
 
 
@@ -146,5 +147,5 @@ def within_limits(services: Sequence[ServiceDeclaration]) -> list[ServiceDeclara
     for at in sorted(range(len(kept)), key=lambda at: -len(json.encode(kept[at]))):
         if len(json.encode(kept)) <= SERVICES_BYTES_MAX:
             break
-        kept[at] = _only_names(kept[at])
+        kept[at] = only_names(kept[at])
     return kept
