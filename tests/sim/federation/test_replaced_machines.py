@@ -183,7 +183,9 @@ def test_a_plain_invitation_carries_no_grant_and_restore_makes_none(federation: 
     assert grants_of(t1) == []
     scrape = "/v1/internal/federation/metrics"
     federation.until(lambda: b'cause="service-not-restored"' in s1.http("GET", scrape).body)
-    assert "proconsul services restore" in s1.try_run("federation status dc2").output
+    shown = s1.try_run("federation status dc2").output
+    assert "proconsul services restore" in shown
+    assert "till" not in shown  # `operator:read` is enough to see this finding.
     assert t1.as_root("services remove till")
     await_row(s1, t1, "")
     assert "Everything works" in federation.until(lambda: t1.as_root("status")).output

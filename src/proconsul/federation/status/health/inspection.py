@@ -185,15 +185,15 @@ class Inspector:
                 yield health.BRANCH_OBSTACLE.found(reason, datacenter=context.datacenter)
 
     def _missing_services(self) -> Iterator[Finding]:
+        """Names no service, because the reader may lack the permission to see it."""
         record = self._context.membership.current
         for row in lookup(record.declarations, by_datacenter, self._context.datacenter):
             machine = record.machines.get(row.id)
-            for service in row.missing if machine and record.is_active(machine) else ():
+            if row.missing and machine and record.is_active(machine):
                 yield SERVICE_NOT_RESTORED.found(
-                    f"{row.node} in {row.datacenter} lacks the service {service.id} of its predecessor",
+                    f"{row.node} in {row.datacenter} lacks {len(row.missing)} of its predecessor's services",
                     datacenter=row.datacenter,
                     node=row.node,
-                    service=service.name,
                 )
 
     def _copies(self) -> Iterator[Finding]:
