@@ -314,14 +314,25 @@ def test_a_suspended_sharing_resumes_by_its_remedies(federation: Federation, rem
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lagging", ["t1", "u1"])
+@pytest.mark.parametrize(
+    ("lagging", "is_renewed"),
+    [
+        ("t1", False),
+        ("u1", False),
+        pytest.param("t1", True, marks=pytest.mark.extended),
+        pytest.param("u1", True, marks=pytest.mark.extended),
+    ],
+)
 @starts_from(two_relays_and_branch)
 def test_a_forced_promotion_deletes_no_key_that_the_new_primary_missed(
-    federation: Federation, lagging: str
+    federation: Federation, lagging: str, is_renewed: bool
 ) -> None:
     s1, t1, u1 = (federation[name] for name in ("s1", "t1", "u1"))
     share_prices(federation, "t1", "u1", OverwriteLocalKeys=True)
     federation[lagging].power_off()
+    if is_renewed:
+        end_sharing(s1)
+        share(s1, OverwriteLocalKeys=True)
     write(s1, {"prices/late": "1"})
     latest = PRICES | {"prices/late": "1"}
     await_keys(u1 if lagging == "t1" else t1, latest)
@@ -340,6 +351,22 @@ def test_a_forced_promotion_deletes_no_key_that_the_new_primary_missed(
         write(t1, {"prices/apple": "5"})
     for machine in (s1, u1):
         await_keys(machine, latest | {"prices/apple": "5"}, 120)
+
+
+@pytest.mark.extended
+@starts_from(two_relays_and_branch)
+def test_a_forced_promotion_loses_a_deletion_that_the_new_primary_missed(
+    federation: Federation,
+) -> None:
+    s1, t1, u1 = (federation[name] for name in ("s1", "t1", "u1"))
+    share_prices(federation, "t1", "u1")
+    t1.power_off()
+    write(s1, {"prices/pear": None})
+    await_keys(u1, {"prices/apple": "3"})
+    s1.power_off()
+    t1.power_on()
+    federation.until(lambda: federation.promote("dc2", force=True))
+    await_keys(u1, PRICES, 120)
 
 
 @pytest.mark.slow

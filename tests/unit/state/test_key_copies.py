@@ -122,3 +122,7 @@ def test_a_copy_follows_a_promoted_primary_only_if_it_is_not_newer(
     earlier = [replace(COPY.version, **start)]
     promoted = replace(COPY, version=s.KeysVersion("cloud", epoch=2), earlier=earlier)
     assert promoted.continues(COPY, "ours") == follows
+    # The promoted datacenter may have missed that the sharing began again, unless it has begun it itself.
+    renewed = replace(promoted, id="another")
+    assert renewed.inherits(COPY, "ours") != follows
+    assert not replace(renewed, earlier=None).inherits(COPY, "ours")

@@ -50,8 +50,15 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
     earlier: list[KeysVersion] | None = None
     """The copies with which promoted datacenters began, the newest last."""
 
+    def inherits(self, copy: SharedPrefix, digest: str) -> bool:
+        """Returns False if the sharing has ended and begun again since a copy with this `digest` was made.
+
+        Another ID does not prove that, because a promoted datacenter may have missed the new beginning.
+        """
+        return copy.id == self.id or bool(self.earlier and not self.continues(copy, digest))
+
     def continues(self, copy: SharedPrefix, digest: str) -> bool:
-        """Returns True if these keys descend from a copy with the same ID, whose content has `digest`.
+        """Returns True if these keys descend from a copy whose content has `digest`.
 
         It is False if the copy has changes that a promoted datacenter never got.
         """

@@ -184,9 +184,9 @@ class Copies:
         tables = self._context.store.tables
         stamp = stamp_of(tables, prefix)
         stored = tables.shared_prefixes.get(prefix)
-        copy = stored if stored and stored.id == share.id else None
         local = await self._local_tree(prefix)
         received = self._transfer.trees[prefix]
+        copy = stored if stored and share.inherits(stored, local.digest) else None
         is_ancestor = copy is not None and share.continues(copy, local.digest)
         endangered = set() if is_ancestor else self._endangered(prefix, local, received)
         if endangered and (copy or not changes.overwrites):
@@ -195,7 +195,7 @@ class Copies:
                 plan.released.append(prefix)
             return
         plan.overwritten += endangered
-        is_current = copy and copy.version.term == share.version.term
+        is_current = copy and (copy.id, copy.version.term) == (share.id, share.version.term)
         # A first round also stores a later position, which a promotion compares with those of other copies.
         if local.digest != received.digest or not is_current or (is_first and copy != share):
             plan.command.store(share, stamp)
