@@ -2,7 +2,7 @@
 
 Operations are applied in order; if any fails, none stays and every failure is reported. There is one
 exception: once the index of a `cas` on a node or check fits, Consul ignores a failure of the write itself and
-commits the rest. Every replica has to do the same.
+commits the rest. Every replica has to do the same, so our leader adds an operation that fails in that case.
 """
 
 from __future__ import annotations

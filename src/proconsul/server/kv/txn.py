@@ -50,6 +50,8 @@ TREES_KEYS_MAX = 200_000
 REPEATED_BYTES_MAX = 64 << 20
 """The limit for the values that a transaction returns more than once."""
 _WRITES = "cannot write in a read-only transaction"
+_VERBS_WITHOUT_RESULT = {kv.KV_DELETE, kv.KV_DELETE_CAS, kv.KV_DELETE_TREE, kv.KV_CHECK_NOT_EXISTS}
+"""Nodes, services and checks have the same verbs for deletion as keys."""
 
 
 class Txn:
@@ -212,27 +214,46 @@ class Txn:
 
 
 def _for_state(ops: Iterable[TxnOp]) -> list[TxnOp]:
-    """Replaces `get-or-empty` by `get-tree`, which does not fail for a missing key either.
+    """Returns the operations for the state machine."""
+    return [step for op in ops for step in _steps(op)]
 
-    A server of Consul 1.8 would roll back a transaction with the later verb, while the others commit it.
+
+def _steps(op: TxnOp) -> list[TxnOp]:
+    """Returns operations that have the intended effect in the state machines of all releases and of Consul.
+
+    `get-or-empty` becomes `get-tree`, which does not fail for a missing key either. A server of Consul 1.8
+    would roll back a transaction with the later verb, while the others commit it.
+
+    A `set` follows the `cas` of a node or check. If the index matches, state machines ignore a failure of
+    that write. The `set` then fails the transaction, and otherwise changes nothing.
     """
-    return [
-        TxnOp(kv=replace(op.kv, verb=kv.KV_GET_TREE))
-        if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY
-        else op
-        for op in ops
-    ]
+    if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY:
+        return [TxnOp(kv=replace(op.kv, verb=kv.KV_GET_TREE))]
+    if op.kv is None and op.node and op.node.verb == "cas":
+        return [op, TxnOp(node=replace(op.node, verb="set"))]
+    if not any((op.kv, op.node, op.service)) and op.check and op.check.verb == "cas":
+        return [op, TxnOp(check=replace(op.check, verb="set"))]
+    return [op]
 
 
 def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
-    """Reduces each tree that was read for a `get-or-empty` to the key itself."""
-    reads = (op.kv for op in ops if op.kv and op.kv.verb in {kv.KV_GET_TREE, kv.KV_GET_OR_EMPTY})
-    reduced = list(results)
-    for at, result in enumerate(results):
-        if isinstance(result, TreeResult) and (read := next(reads)).verb == kv.KV_GET_OR_EMPTY:
-            key = read.dir_ent.key
-            reduced[at] = TxnResult(kv=result.rows.get(key) or kv.DirEntry(key=key))
+    """Returns the results of the requested operations, given those of their `_steps`."""
+    remaining = iter(results)
+    reduced: Results = []
+    for op in filter(_has_result, ops):
+        result, *_ = (next(remaining) for _ in _steps(op))
+        if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY:
+            assert isinstance(result, TreeResult)
+            key = op.kv.dir_ent.key
+            result = TxnResult(kv=result.rows.get(key) or kv.DirEntry(key=key))
+        reduced.append(result)
     return reduced
+
+
+def _has_result(op: TxnOp) -> bool:
+    """Returns True if the operation has one result when it succeeds. The others have none."""
+    part = op.kv or op.node or op.service or op.check
+    return part is not None and part.verb not in _VERBS_WITHOUT_RESULT
 
 
 def _may_be_long(request: TxnRequest) -> bool:
@@ -256,9 +277,12 @@ def _changes(op: TxnOp) -> bool:
 
 
 def _numbered(errors: list[TxnError], prepared: dict[int, TxnOp]) -> list[TxnError]:
-    """Returns the errors with the places that their operations had in the request."""
-    places = list(prepared)
-    return [replace(error, op_index=places[error.op_index]) for error in errors]
+    """Returns the first error of each operation, with the place that it had in the request."""
+    places = [at for at, op in prepared.items() for _ in _steps(op)]
+    first: dict[int, TxnError] = {}
+    for error in errors:
+        first.setdefault(at := places[error.op_index], replace(error, op_index=at))
+    return list(first.values())
 
 
 def _check_kv(op: TxnKVOp) -> None:

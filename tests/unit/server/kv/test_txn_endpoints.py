@@ -156,3 +156,57 @@ async def test_a_value_that_is_no_bytes_never_gets_into_the_log() -> None:
     request = kv.KVSRequest(op="set", dir_ent=entry)
     with pytest.raises(RequestError, match="the value must be bytes"):
         await handler(request, Call(AllowAll(), None))  # type: ignore[arg-type]
+
+
+_FIRST_ID = "11111111-0000-4000-8000-000000000000"
+_SECOND_ID = "22222222-0000-4000-8000-000000000000"
+
+
+def key_op(verb: str, key: str = "k") -> txn.TxnOp:
+    return txn.TxnOp(kv=txn.TxnKVOp(verb, kv.DirEntry(key=key)))
+
+
+def server_with_two_nodes() -> ServerInMemory:
+    server = ServerInMemory()
+    health = check_op(node="a", check_id="serfHealth", status="passing")
+    assert not apply(server, node_op("a", id=_FIRST_ID), node_op("b", id=_SECOND_ID), health).errors
+    return server
+
+
+@pytest.mark.parametrize(
+    ("write", "reason"),
+    [
+        (check_op("cas", node="absent", name="c"), "Missing node"),
+        (check_op("cas", node="a", name="c", service_id="absent"), "Missing service"),
+        (node_op("a", "cas", id=_SECOND_ID), "is reserved"),
+    ],
+)
+def test_a_cas_whose_index_matches_but_whose_write_fails_commits_nothing(
+    write: txn.TxnOp, reason: str
+) -> None:
+    server = server_with_two_nodes()
+    if write.node:
+        index = server.store.tables.nodes["a"].modify_index
+        write = node_op("a", "cas", id=_SECOND_ID, modify_index=index)
+    response = apply(server, check_op("cas", node="a", name="fine"), write, key_op(kv.KV_SET))
+    [error] = response.errors
+    assert error.op_index == 1
+    assert reason in error.what
+    assert "k" not in server.store.tables.kvs
+
+
+def test_a_cas_has_one_result_or_one_error_at_its_place() -> None:
+    server = server_with_two_nodes()
+    ops = [
+        key_op(kv.KV_DELETE),
+        node_op("c", "cas"),
+        key_op(kv.KV_GET_OR_EMPTY),
+        check_op("cas", node="c", name="x"),
+        node_op("b", "delete"),
+        key_op(kv.KV_SET),
+    ]
+    results = apply(server, *ops).results
+    kinds = [next(f for f in ("kv", "node", "check") if getattr(row, f)) for row in results]
+    assert kinds == ["node", "kv", "check", "kv"]
+    errors = apply(server, *ops).errors
+    assert [(error.op_index, "stale" in error.what) for error in errors] == [(1, True), (3, True)]
