@@ -18,7 +18,7 @@ WITH_BUILD = 'proconsul() { PYTHONPATH=$BUILD python -m proconsul "$@"; }'
 _STARTS = {
     "api": """echo 'service { name = "api", port = 8080, connect { sidecar_service {} } }' > api.hcl
 mkdir www && echo "hello from dc2" > www/index.html
-python3 -m http.server -b 127.0.0.1 -d www 8080 > api.log 2>&1 &""",
+python3 -m http.server -p HTTP/1.1 -b 127.0.0.1 -d www 8080 > api.log 2>&1 &""",
     "web": """echo 'service { name = "web", port = 8081, connect { sidecar_service { proxy {
   upstreams = [{ destination_name = "api", datacenter = "dc2", local_bind_port = 5000 }]
 } } } }' > web.hcl""",
@@ -63,6 +63,11 @@ class Node:
             notify = "NOTIFY_SOCKET=/dev/null" if unit == "agent" else ""
             command = f"until {notify} proconsul {unit} {self.commands[unit]}; do sleep 2; done"
             self.run(f"(unset CONSUL_HTTP_TOKEN; {command}) >> {unit}.log 2>&1 & {unit}=$!; disown")
+
+    def start_sidecar(self) -> None:
+        """Starts the unit `sidecar` for the service of `SetupFederation.start_service`."""
+        command = "CONSUL_HTTP_TOKEN=$SERVICE_TOKEN proconsul connect envoy -sidecar-for $SERVICE"
+        self.run(f"({command}) >> sidecar.log 2>&1 & sidecar=$!; disown")
 
     def stop(self, *units: str, signal: str = "KILL") -> None:
         for unit in units or self.commands:
@@ -109,10 +114,10 @@ class SetupFederation:
         (token,) = re.findall(r"SecretID: +(\S+)", created)
         node.until(f"proconsul acl token read -self -token {token}")
         node.run(
-            f"(CONSUL_HTTP_TOKEN={token}\n{_STARTS[service]}\n"
-            f"proconsul services register {service}.hcl\n"
-            f"proconsul connect envoy -sidecar-for {service} > sidecar.log 2>&1 &\n)"
+            f"SERVICE={service} SERVICE_TOKEN={token}; (CONSUL_HTTP_TOKEN={token}\n"
+            f"{_STARTS[service]}\nproconsul services register {service}.hcl\n)"
         )
+        node.start_sidecar()
         node.until(f"{GET}/health/connect/{service}?passing", f'"{node.name}"')
 
     def assert_whole(self) -> None:
