@@ -43,6 +43,7 @@ help:
 	@echo "make calls          what each event costs calls, or with CONSUL=path Consul's; calls-page writes the tables"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
+	@echo "make release-gate   CI, a fresh Debian and each feature's main proofs on one commit, within two hours"
 	@echo "make release-check  every proof of a release, in parts that can be resumed; ARGS=--list shows them"
 	@echo "make docs           the searchable documentation, into build/site"
 	@echo "make references     rewrites docs/reference from the code"
@@ -282,7 +283,7 @@ bench: setup peers
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
 
-.PHONY: bench-large bench-calls sizing-clients sizing-pods endurance fresh-debian release-check performance-page
+.PHONY: bench-large bench-calls sizing-clients sizing-pods endurance fresh-debian release-gate release-check performance-page
 bench-large: setup peers
 	$(BIN)/python -m bench.large_datacenter $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
 
@@ -300,6 +301,9 @@ endurance: setup
 
 fresh-debian: peers
 	scripts/try-fresh-debian $(ARGS)
+
+release-gate: setup
+	@$(BIN)/python -m scripts.release_check --gate
 
 release-check: setup
 	@set -f; $(BIN)/python -m scripts.release_check $(ARGS) $(PARTS)

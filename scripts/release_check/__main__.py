@@ -10,15 +10,16 @@ import signal
 import sys
 from fnmatch import fnmatchcase
 
-from scripts.release_check import rotation
+from scripts.release_check import gate, rotation
 from scripts.release_check.parts import ROOT, Part, all_parts
-from scripts.release_check.results import Verdict, verdict_of
+from scripts.release_check.results import PUBLISHED, Verdict, verdict_of
 from scripts.release_check.runner import ReleaseCheck
 
 MODES = {
     "missing": "accept the results of earlier commits too",
     "failed": "in failed and unfinished parts, run the tests that have not passed",
     "again": "run the parts in full, whatever their results",
+    "gate": "run the gate of a release from its beginning, and stop at a failure",
     "list": "only list the parts and write the page",
 }
 
@@ -55,12 +56,16 @@ def main() -> int:
     if options.oldest is not None and not options.oldest > 0:
         parser.error("--oldest needs a positive number of minutes")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    check = ReleaseCheck(
-        ROOT, "again" if options.oldest else options.mode or "resume", options.busy
-    )
-    parts = all_parts()
-    selected = _select(parts, options.parts)
+    if options.mode == "gate" and (options.parts != ["*"] or options.busy):
+        parser.error("the gate runs all of its parts alone, so name none, and leave out --busy")
+    is_full = options.oldest or options.mode == "gate"
+    check = ReleaseCheck(ROOT, "again" if is_full else options.mode or "resume", options.busy)
+    others = all_parts()
+    parts = [*gate.gate_parts(), *others]
+    selected = _select(others, options.parts)
     try:
+        if options.mode == "gate":
+            return 0 if gate.run_gate(check, gate.gate_parts(), gate.proof_files()) else 1
         if options.oldest:
             selected = rotation.run_oldest(check, selected, options.oldest)
         else:
@@ -71,7 +76,7 @@ def main() -> int:
         print(f"release-check: wrote {check.write_page(parts)}")
         if options.oldest and selected:
             page = rotation.write_extended_page(check, parts)
-            print(f"release-check: to record these runs, commit {page} as {rotation.PUBLISHED}")
+            print(f"release-check: to record these runs, commit {page} as {PUBLISHED}")
     if not selected:
         raise SystemExit("release-check: no part could run; give more minutes or other parts")
     verdicts = {verdict_of(check.runs(part)) for part in selected}

@@ -15,13 +15,15 @@ from tests.support.features import features_of
 
 ROOT = Path(__file__).resolve().parents[2]
 CONSUL = {"CONSUL": "CONSUL"}
+_CHART_PATHS = ("CHART", "CONSUL_K8S", "DATAPLANE")
+KUBERNETES = CONSUL | {path: path for path in (*_CHART_PATHS, "KUBE_BIN")}
 _TIMED_SOAKS = {"soak/console", "soak/distance", "soak/mesh_failover", "soak/promotion_under_calls"}
 _MARKED_MODULE = re.compile(rb"(?m)^pytestmark = .*mark\.(alone|soak)\b")
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One call of make, which runs pytest at most once."""
+    """One call of make. A part that can be resumed runs pytest at most once."""
 
     name: str
     arguments: str
@@ -79,8 +81,7 @@ def _other_systems() -> Iterator[Part]:
     current = Part("current", "interop-current", inputs=CONSUL)
     yield from _by_feature(current, _files("current/test_*.py"))
     for name, prefix in (("kubernetes", ""), ("kubernetes-newest", "NEWEST_")):
-        inputs = {path: prefix + path for path in ("CHART", "CONSUL_K8S", "DATAPLANE")}
-        inputs |= CONSUL | {"KUBE_BIN": "KUBE_BIN"}
+        inputs = KUBERNETES | {path: prefix + path for path in _CHART_PATHS}
         files = tuple(_files("kubernetes/test_*.py"))
         yield Part(name, "interop-kubernetes", files, inputs)
     for goal, codename, account in product(

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
 
+PUBLISHED = "docs/reference/release-check.md"
+ROW = re.compile(
+    r"(?m)^\| `(?P<part>[^`]+)` \| \w+ \| (?P<start>[-\d :]+) \| (?P<minutes>[\d.]+)"
+    r" \| (?P<verdict>[^|]+) \|(?P<details>.*)\|$"
+)
 TABLE_HEAD = (
     "| Part | Commit | Start (UTC) | Minutes | Result | Details |",
     "|---|---|---|---|---|---|",
 )
+_OLDER = "These parts were not run again. Their results say nothing about later changes."
 
 
 class Verdict(StrEnum):
@@ -77,20 +84,29 @@ def verdict_of(runs: list[PartRun]) -> str:
     return runs[-1].verdict if runs else Verdict.NOT_RUN
 
 
-def render(parts: Mapping[str, list[PartRun]]) -> str:
-    """Returns the page in Markdown, for the runs of all parts by name."""
-    counts = Counter(map(verdict_of, parts.values()))
-    summary = "; ".join(f"{counts[verdict]} {verdict}" for verdict in Verdict if counts[verdict])
-    not_run = [f"- `{name}`" for name, runs in parts.items() if verdict_of(runs) == Verdict.NOT_RUN]
+def render(parts: Mapping[str, list[PartRun]], gates: Sequence[str], published: str) -> str:
+    """Returns the page in Markdown, for the runs of all parts by name and the attempts at the gate.
+
+    A part without runs keeps its rows of the `published` page, and counts as older.
+    """
+    older = [row for row in ROW.finditer(published) if parts.get(row["part"]) == []]
+    older_names = {row["part"] for row in older}
+    verdicts = {name: verdict_of(runs) for name, runs in parts.items() if name not in older_names}
+    counts = Counter(verdicts.values())
+    totals = [f"{counts[verdict]} {verdict}" for verdict in Verdict if counts[verdict]]
+    summary = "; ".join([*totals, f"{len(older_names)} older"] if older else totals)
+    not_run = [f"- `{name}`" for name, verdict in verdicts.items() if verdict == Verdict.NOT_RUN]
     table = [
         *TABLE_HEAD,
         *(render_row(name, run) for name, runs in parts.items() for run in runs),
     ]
     sections = {
+        "The gate": [f"- {outcome}" for outcome in gates] or ["It has not run."],
         "Parts that were not run": not_run,
         "Failures": [line for part in parts.items() for line in _failures(*part)],
         "Skipped tests": [line for part in parts.items() for line in _skips(*part)],
         "Runs": table,
+        "Older parts": older and [_OLDER, "", *TABLE_HEAD, *(row[0] for row in older)],
     }
     blocks = [
         "# Results of the release check",

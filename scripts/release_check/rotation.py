@@ -13,15 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from scripts.release_check.parts import Part
-from scripts.release_check.results import TABLE_HEAD, Verdict, render_row
+from scripts.release_check.results import PUBLISHED, ROW, TABLE_HEAD, Verdict, render_row
 from scripts.release_check.runner import ReleaseCheck
 
-PUBLISHED = "docs/reference/release-check.md"
 _LATER_RUNS = "## Later runs"
-_ROW = re.compile(
-    r"(?m)^\| `(?P<part>[^`]+)` \| \w+ \| (?P<start>[-\d :]+) \| (?P<minutes>[\d.]+)"
-    r" \| (?P<verdict>[^|]+) \|(?P<details>.*)\|$"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +35,7 @@ def last_runs(page: str) -> dict[str, LastRun]:
     """Returns the last run of each part that has finished one, by name."""
     finished: dict[str, LastRun] = {}
     begun: dict[str, LastRun] = {}
-    for row in sorted(_ROW.finditer(page), key=lambda row: row["start"]):
+    for row in sorted(ROW.finditer(page), key=lambda row: row["start"]):
         name = row["part"]
         earlier = begun.get(name, LastRun()) if "passed earlier" in row["details"] else LastRun()
         minutes = earlier.minutes + float(row["minutes"])

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from scripts.release_check.parts import Part
-from scripts.release_check.results import PartRun, Verdict, load_runs, render
+from scripts.release_check.results import PUBLISHED, PartRun, Verdict, load_runs, render
 
 NOT_INHERITED = {
     *("MAKEFLAGS", "MAKEOVERRIDES", "ARGS", "FEATURE", "MARKS", "EXPLORE", "SECONDS"),
@@ -45,9 +45,20 @@ class ReleaseCheck:
     def write_page(self, parts: list[Part]) -> Path:
         """Writes the page of results, and returns its path."""
         path = self.directory / "results.md"
+        runs = {part.name: self.runs(part) for part in parts}
+        gates, published = (
+            source.read_text() if source.exists() else ""
+            for source in (self.directory / "gate.log", self.root / PUBLISHED)
+        )
         with self._lock("page"):
-            path.write_text(render({part.name: self.runs(part) for part in parts}))
+            path.write_text(render(runs, gates.splitlines(), published))
         return path
+
+    def log_gate(self, outcome: str) -> None:
+        """Adds a sentence about one attempt at the gate. The page shows all of them."""
+        print(f"gate: {outcome}", flush=True)
+        with self._lock("page"), (self.directory / "gate.log").open("a") as log:
+            print(outcome, file=log)
 
     def run(self, part: Part, sizes: Mapping[str, str] | None = None) -> bool:
         """Runs a part if it is due, and returns True if it did. Raises SystemExit if the tree is dirty.
@@ -61,7 +72,7 @@ class ReleaseCheck:
                 return False
             if not self._is_due(self.runs(part), self._require_commit()):
                 return False
-            if missing := [name for name in part.inputs.values() if not _has_path(name)]:
+            if missing := missing_inputs(part):
                 print(f"{part.name}: not run; give an existing path as {'=, '.join(missing)}=")
                 return False
             if part.is_timed:  # Even on a busy machine, because benchmarks use the same addresses.
@@ -159,8 +170,10 @@ class ReleaseCheck:
             yield
 
 
-def _has_path(variable: str) -> bool:
-    return bool(os.environ.get(variable)) and Path(os.environ[variable]).exists()
+def missing_inputs(part: Part) -> list[str]:
+    """Returns the variables that the part needs, and that do not name an existing path."""
+    paths = {name: os.environ.get(name) for name in part.inputs.values()}
+    return [name for name, path in paths.items() if not (path and Path(path).exists())]
 
 
 def _conditions(part: Part, sizes: Mapping[str, str]) -> dict[str, str]:

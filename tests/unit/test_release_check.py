@@ -11,15 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from scripts.release_check import performance, rotation
+from scripts.release_check import gate, performance, rotation
 from scripts.release_check.parts import ROOT, Part, all_parts
-from scripts.release_check.results import PartRun, Verdict, verdict_of
+from scripts.release_check.results import PUBLISHED, PartRun, Verdict, verdict_of
 from scripts.release_check.runner import ReleaseCheck
+from tests.support.features import FEATURES, features_of
 from tests.unit.test_make_targets import pytest_calls
 
 MAKEFILE = f"""
 good:
 \ttrue
+bad:
+\tfalse
 edit:
 \ttouch new
 tests:
@@ -79,6 +82,38 @@ def test_two_shells_do_not_run_the_same_part(root: Path) -> None:
         assert not ReleaseCheck(root, "again").run(GOOD)
 
 
+def test_a_failure_ends_the_gate_and_the_next_attempt_begins_anew(root: Path) -> None:
+    first, last = Part("first", "good"), Part("last", "good")
+    check = ReleaseCheck(root, "again")
+    assert not gate.run_gate(check, [first, Part("second", "bad"), last], ())
+    assert not check.runs(last)
+    check = ReleaseCheck(root, "again")
+    assert gate.run_gate(check, [first, Part("second", "good"), last], ())
+    assert len(check.runs(first)) == 2
+    page = check.write_page([first]).read_text()
+    assert "because `second` did not pass.\n- " in page
+    assert f"**passed on {check.runs(last)[0].commit}**" in page
+
+
+def test_the_gate_needs_its_inputs_and_a_passed_test_of_each_proof(root: Path) -> None:
+    check = ReleaseCheck(root, "again")
+    with pytest.raises(SystemExit, match="NOT_GIVEN="):
+        gate.run_gate(check, [GOOD, Part("b", "good", inputs={"CONSUL": "NOT_GIVEN"})], ())
+    assert not check.runs(GOOD)
+    assert not gate.run_gate(check, [GOOD], ["test_a.py"])
+
+
+def test_the_gate_has_main_proofs_of_every_feature() -> None:
+    assert gate.PROOFS.keys() == FEATURES.keys()
+    for feature, names in gate.PROOFS.items():
+        assert names
+        for path in (f"tests/{name}" for name in names):
+            assert (ROOT / path).exists()
+            assert feature in features_of(path), path
+    selected = [path for part in gate.gate_parts() for path in part.files]
+    assert sorted(selected) == sorted(gate.proof_files())
+
+
 PAGE = """
 | `recent` | abc | 2020-01-05 10:00 | 1.0 | passed |  |
 | `continued` | abc | 2020-01-03 10:00 | 0.5 | failed | 9 passed, 1 failed |
@@ -90,13 +125,24 @@ PAGE = """
 """
 
 
+def test_the_page_says_which_parts_are_older(root: Path) -> None:
+    (root / PUBLISHED).parent.mkdir(parents=True)
+    commit(root, {PUBLISHED: PAGE})
+    check = ReleaseCheck(root)
+    recent, old, new = (Part(name, "good") for name in ("recent", "old", "new"))
+    check.run(recent)
+    page, older = check.write_page([recent, old, new]).read_text().split("## Older parts")
+    assert "3 parts: 1 passed; 1 not run; 1 older." in page
+    assert {line.split("`")[1] for line in older.splitlines() if "`" in line} == {"old"}
+
+
 def test_the_oldest_parts_that_fit_run_first_and_other_checkouts_continue(
     root: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = ("recent", "continued", "old", "long", "new")
     parts = [Part(name, "good", sizes=("SIZE", "SEED")) for name in names]
-    (root / rotation.PUBLISHED).parent.mkdir(parents=True)
-    commit(root, {rotation.PUBLISHED: PAGE})
+    (root / PUBLISHED).parent.mkdir(parents=True)
+    commit(root, {PUBLISHED: PAGE})
     check = ReleaseCheck(root, "again")
 
     def clock() -> float:
@@ -113,14 +159,14 @@ def test_the_oldest_parts_that_fit_run_first_and_other_checkouts_continue(
     check = ReleaseCheck(root, "again")
     assert run_for(1) == ["continued"]
     page = rotation.write_extended_page(check, parts).read_text()
-    commit(root, {rotation.PUBLISHED: page})
+    commit(root, {PUBLISHED: page})
     assert rotation.extended_page(check, parts) == page
     shutil.rmtree(check.directory)
     assert run_for(1.5)[0] == "recent"
 
 
 def test_the_published_page_tells_when_its_parts_ran() -> None:
-    page = (ROOT / rotation.PUBLISHED).read_text()
+    page = (ROOT / PUBLISHED).read_text()
     passed = {line.split("`")[1] for line in page.splitlines() if "| passed" in line}
     assert set() < passed <= rotation.last_runs(page).keys()
 
