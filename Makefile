@@ -283,12 +283,18 @@ bench: setup peers
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
 
-.PHONY: bench-large bench-calls sizing-clients sizing-pods endurance fresh-debian release-gate release-check performance-page
+.PHONY: bench-large bench-calls bench-links bench-fleet sizing-clients sizing-pods endurance fresh-debian release-gate release-check performance-page
 bench-large: setup peers
 	$(BIN)/python -m bench.large_datacenter $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
 
 bench-calls: setup peers
 	$(BIN)/python -m bench.call_cost $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
+
+bench-links: setup peers
+	$(BIN)/python -m bench.links $(if $(CONSUL),--consul $(CONSUL)) $(ARGS)
+
+bench-fleet: setup peers
+	$(BIN)/python -m bench.fleet $(ARGS)
 
 sizing-clients: setup
 	$(BIN)/python -m bench.sizing $(ARGS)

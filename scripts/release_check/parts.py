@@ -102,6 +102,8 @@ def _benchmarks() -> Iterator[Part]:
             yield Part(f"bench/{table}", arguments, inputs=CONSUL, is_timed=True)
     yield Part("bench/large", "bench-large ARGS=--consul=", inputs=CONSUL, is_timed=True)
     yield Part("bench/calls", "bench-calls", inputs=CONSUL, is_timed=True)
+    yield Part("bench/links", "bench-links ARGS=--idle=0", inputs=CONSUL, is_timed=True)
+    yield Part("bench/fleet", "bench-fleet", is_timed=True)
     for name in ("clients", "pods"):
         yield Part(f"sizing/{name}", f"sizing-{name}", is_timed=True)
 
