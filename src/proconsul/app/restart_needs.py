@@ -30,7 +30,10 @@ Version = tuple[int, ...]
 
 
 class RestartNeeds:
-    """`started` is the configuration at the start. `envoys()` returns the versions of the running Envoys."""
+    """Compares what runs with what is installed.
+
+    `started` is the configuration at the start. `envoys()` returns the versions of the running Envoys.
+    """
 
     def __init__(self, started: AgentConfig, envoys: Callable[[], Collection[Version]]) -> None:
         self._started = started
@@ -75,10 +78,9 @@ def installed_release(module: Path) -> object:
 
 
 def _installed_envoy() -> Version:
-    """Returns the version that `connect envoy` would start, or nothing."""
-    from proconsul.mesh.envoy_process.bootstrap import (
-        find_envoy,  # Only agents with Envoys need it.
-    )
+    """Returns the version that `connect envoy` would start, or () if there is none."""
+    # Only agents with Envoys need this module.
+    from proconsul.mesh.envoy_process.bootstrap import find_envoy
 
     try:
         binary = find_envoy()

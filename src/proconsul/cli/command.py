@@ -61,6 +61,14 @@ def err(text: str = "") -> None:
     sys.stderr.write(escape_controls(text + "\n"))
 
 
+def confirms(question: str) -> bool:
+    """Asks a question, and returns True for a yes. Returns False without asking if there is no terminal."""
+    if not sys.stdin.isatty():
+        return False
+    out(f"{question} [y/N]")
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
 class Command(NamedTuple):
     """A command with flags. `run` receives them parsed and returns the exit status, or None for 0."""
 

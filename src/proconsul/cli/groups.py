@@ -63,7 +63,8 @@ GROUPS: dict[str, str] = {
 
       $ proconsul config write web.hcl
       $ proconsul config read -kind service-defaults -name web
-      $ proconsul config list -kind service-defaults""",
+      $ proconsul config list -kind service-defaults
+      $ proconsul config apply policy""",
     "connect": """Interact with the service mesh
   Runs sidecars and gateways, and manages the certificates of services.
 

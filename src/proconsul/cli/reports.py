@@ -41,6 +41,11 @@ def only_argument(parsed: Parsed, what: str) -> str:
     return parsed.args[0]
 
 
+def what_to_do(remedy: str, indent: str = "  ") -> str:
+    """Returns a remedy for a terminal, with each of its alternatives on a line of its own."""
+    return f"{indent}what to do: {printable(remedy)}".replace(". If ", f".\n{indent}  If ")
+
+
 def table(head: list[str], rows: Iterable[list[str]]) -> Iterator[str]:
     """Yields the table, or nothing if it has no rows."""
     if cells := [[printable(cell) or "-" for cell in row] for row in rows]:

@@ -15,9 +15,10 @@ from proconsul.domain.federation.membership_indexes import by_name
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.enrolment.declarations.from_definitions import only_names, within_limits
+from proconsul.util.listing import some_names
 
 
-def _namesakes(record: Membership, datacenter: str, node: str) -> list[ListedMachine]:
+def _machines_named(record: Membership, datacenter: str, node: str) -> list[ListedMachine]:
     """Returns the machines that have had a name in this incarnation. The present or latest one is first."""
     place = datacenter, record.roles.incarnation(datacenter), node
     rows = lookup(record.machines, by_name, (datacenter, node))
@@ -33,13 +34,13 @@ def remembered(record: Membership, datacenter: str, node: str) -> tuple[ServiceD
 
     A machine that has never declared anything passes those of its predecessor on.
     """
-    namesakes = _namesakes(record, datacenter, node)
-    for count, machine in enumerate(namesakes, 1):
+    machines = _machines_named(record, datacenter, node)
+    for count, machine in enumerate(machines, 1):
         if row := record.declarations.get(machine.id):
             return tuple(
                 service
                 for service in row.services
-                if not _is_withdrawn(record, namesakes[:count], service.name)
+                if not _is_withdrawn(record, machines[:count], service.name)
             )
     return ()
 
@@ -52,15 +53,15 @@ def _is_withdrawn(record: Membership, machines: list[ListedMachine], service: st
 
 def find_predecessor(record: Membership, datacenter: str, node: str) -> Predecessor:
     """Returns the last machine of a name, with its present grants. Raises `DomainError` if there is none."""
-    namesakes = _namesakes(record, datacenter, node)
-    if not namesakes or datacenter in record.roles.removed:
+    machines = _machines_named(record, datacenter, node)
+    if not machines or datacenter in record.roles.removed:
         names = sorted({row.node for row in record.members(datacenter)})
-        listed = f" It has {', '.join(names[:5])}{', ...' if names[5:] else ''}." if names else ""
+        listed = f" It has {some_names(names)}." if names else ""
         raise DomainError(
             f"{datacenter} has no machine {node} to replace.{listed} See `proconsul machines list`."
             " For a machine that has left that list, give -role and -service instead"
         )
-    machine = namesakes[0]
+    machine = machines[0]
     granted = record.granted(datacenter).get(machine.enrolment_id, ())
     return Predecessor(
         datacenter=datacenter,
@@ -103,7 +104,7 @@ def _is_in_force(record: Membership, former: Predecessor, service: str) -> bool:
         return False  # Its withdrawals were pruned with it.
     since = [
         row
-        for row in _namesakes(record, former.datacenter, former.node)
+        for row in _machines_named(record, former.datacenter, former.node)
         if row.enrolled_s >= former.enrolled_s
     ]
     return not _is_withdrawn(record, since, service)

@@ -101,7 +101,10 @@ class SymbolicRequest:
         return replace(self, header_changes=f"{self.header_changes}{change!r}")
 
     def has_path(self, exact: str, prefix: str, regex: str, *, in_any_spelling: bool) -> bool:
-        """Matches at most one condition. A restriction covers all spellings of its path (ADR 78)."""
+        """Returns whether the path matches. At most one of `exact`, `prefix` and `regex` is set.
+
+        A restriction sets `in_any_spelling`, because it covers all spellings of its path (ADR 78).
+        """
         call = self.call
         if regex:
             is_matched = call.holds("path", self.rewrites, regex)
@@ -119,14 +122,14 @@ class SymbolicRequest:
         return is_near and call.holds("odd path", self.rewrites, exact)
 
     def has_method(self, methods: Sequence[str] | None, *, in_any_spelling: bool = False) -> bool:
-        """Matches a list of methods. Without any, all match."""
+        """Returns whether the method is in the list. An empty list matches all."""
         if not methods:
             return True
         implied = ("HEAD",) if in_any_spelling and "GET" in methods else ()
         return any(self.call.equals("method", method) for method in (*methods, *implied))
 
     def has_header(self, condition: object, *, in_any_spelling: bool = False) -> bool:
-        """Matches a condition for a header or a parameter."""
+        """Returns whether a condition for a header or a query parameter holds."""
         facts = (self.rewrites, self.header_changes, condition)
         is_matched = self.call.holds("header", *facts)
         return is_matched or (in_any_spelling and self.call.holds("odd header", *facts))

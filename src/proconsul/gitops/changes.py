@@ -13,11 +13,12 @@ from difflib import unified_diff
 from typing import NamedTuple, TypeAlias
 
 from proconsul.domain.codec.json_view import View
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.edge.issued import is_issued
 from proconsul.gitops.documents import EntryVersion
 from proconsul.mesh.config_entries.transition import EntryKey
-from proconsul.publishing.changes import AUTHOR
+from proconsul.publishing.changes import AUTHOR, MARK
 
 APPLIED = "proconsul-applied"
 """The key of the note. Its value is `OWNER DIGEST` or `OWNER/FOLDER DIGEST`."""
@@ -49,13 +50,11 @@ class Ownership:
             return ACME
         if owner := _applied(stored).owner:
             return "" if owner == self.owner else f"-owner {owner}"
-        author = (entry.meta or {}).get("managed-by", "")
-        if isinstance(entry, kinds.ServiceIntentionsConfigEntry):
-            authors = {source.description for source in entry.sources or ()}
-            author = AUTHOR if authors == {AUTHOR} else author
-        if author == "proconsul":
-            return "proconsul services add"
-        return author if author == AUTHOR else ""
+        meta = (entry.meta or {}).items()
+        sources = entry.sources if isinstance(entry, kinds.ServiceIntentionsConfigEntry) else None
+        if MARK.items() <= meta or {source.description for source in sources or ()} == {AUTHOR}:
+            return AUTHOR
+        return "proconsul services add" if MANAGED_BY.items() <= meta else ""
 
     def manages(self, stored: EntryVersion) -> bool:
         """Returns True if the directory has written the entry, or has got it from an export."""
@@ -127,7 +126,7 @@ class PlannedChange:
 
     @property
     def verb(self) -> str:
-        """ "create", "change", "delete", or "adopt" if only the note changes."""
+        """One of "create", "change" and "delete", or "adopt" if only the note changes."""
         if self.wanted is None or self.stored is None:
             return "create" if self.wanted else "delete"
         return "adopt" if self.wanted.is_like(self.stored) else "change"

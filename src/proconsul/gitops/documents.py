@@ -93,14 +93,14 @@ class EntryVersion:
         return is_hidden or _encode(self.document) == _encode(other.document)
 
     def with_secrets_of(self, stored: EntryVersion | None) -> EntryVersion:
-        """Returns it with the stored keys in place of the hidden ones. Raises `CommandError`."""
+        """Returns a copy with the stored keys in place of the hidden ones. Raises `CommandError`."""
         if not self.lacks_secrets:
             return self
         return EntryVersion.of(_restore(self.document, stored.document if stored else None))
 
 
 def _encode(document: View) -> str:
-    """As objects, True would equal 1."""
+    """Documents are compared as JSON, because in Python True equals 1."""
     return json.dumps(document, sort_keys=True)
 
 
@@ -130,7 +130,7 @@ def _is_implied(row: Struct, declared: Field) -> bool:
 
 
 def _redact(value: Any, name: str = "") -> Any:
-    """It looks into all strings, since raw Envoy configuration may hold a key, too."""
+    """Hides the keys in all strings, since raw Envoy configuration may hold a key, too."""
     if isinstance(value, dict):
         return {key: _redact(item, key) for key, item in value.items()}
     if isinstance(value, list):

@@ -1,6 +1,7 @@
-"""Divides all calls into flows that few entries decide, and compares a partly changed flow with both ends.
+"""Groups calls into flows, and compares a partly changed flow with its old and its new state.
 
-A flow that only one change concerns is always in its old or in its new state, so most need no check.
+Few entries decide each flow. One that only a single change concerns is always in one of these two states, so
+most flows need no check.
 """
 
 from __future__ import annotations
@@ -154,13 +155,13 @@ class MeshTransition:
             route for route in routes if any(hostname_covers(row, host) for row in _hosts_of(route))
         ]
         keys = self._keys_behind(name for route in serving for name in backends_of(route))
-        # A JWT at another host closes the ways to its service through other services' chains.
-        has_detours = any(
+        # A JWT at another host closes the routes to its service through other services' chains.
+        has_chains = any(
             entry.KIND in OF_CHAINS or (entry.KIND == kinds.SERVICE_DEFAULTS and entry.external_sni)
             for key in keys
             for entry in self._versions(key)
         )
-        deciding = serving + protecting if has_detours else serving
+        deciding = serving + protecting if has_chains else serving
         return keys | {entry_key(route.KIND, route.name) for route in deciding}
 
     def _ingress(self) -> Iterator[CallFlow]:
@@ -255,11 +256,12 @@ class CallFlow:
 
     def _outcome(self, done: frozenset[EntryKey]) -> _Outcome:
         if done not in self._outcomes:
-            both = self._transition
+            transition = self._transition
             entries = {
-                key: (both.new if key in done else both.old).get(key) for key in sorted(self.keys)
+                key: (transition.new if key in done else transition.old).get(key)
+                for key in sorted(self.keys)
             }
-            self._outcomes[done] = self._bind(AccessRules(entries, both.default_policies))
+            self._outcomes[done] = self._bind(AccessRules(entries, transition.default_policies))
         return self._outcomes[done]
 
 

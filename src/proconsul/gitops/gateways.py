@@ -58,7 +58,7 @@ class _Backends:
         for route in nodes[chain.start_node].routes or ():
             definition = route.definition or kinds.ServiceRoute()
             http = definition.match.http if definition.match else None
-            if http is None or _takes(http, request):
+            if http is None or _route_matches(http, request):
                 request = _after_router(definition, request)
                 pending = [route.next_node]
                 break
@@ -72,7 +72,7 @@ class _Backends:
                     yield target.service
 
 
-def _takes(http: kinds.ServiceRouteHTTPMatch, request: SymbolicRequest) -> bool:
+def _route_matches(http: kinds.ServiceRouteHTTPMatch, request: SymbolicRequest) -> bool:
     paths = (http.path_exact, http.path_prefix, http.path_regex)
     conditions = (*(http.header or ()), *(http.query_param or ()))
     return (
@@ -136,7 +136,7 @@ class EdgeSite:
         if port not in self._candidates:
             table = route_table(by_port[port])
             self._candidates[port] = table.get(most_specific(table, self._host), [])
-        candidate = _taker(self._candidates[port], request)
+        candidate = _matching_candidate(self._candidates[port], request)
         if candidate is None or not _passes_policy(self._rules, self._gateway, call):
             return set()
         usable = [bound.listener for bound in by_port[port] if bound.is_usable]
@@ -155,22 +155,24 @@ class EdgeSite:
                 yield from self._backends.reached(row.name, changed, forbidden)
 
 
-def _taker(candidates: Sequence[Candidate], request: SymbolicRequest) -> Candidate | None:
+def _matching_candidate(
+    candidates: Sequence[Candidate], request: SymbolicRequest
+) -> Candidate | None:
     """Returns None for status 404, which another spelling of a rule with a JWT gets, too (ADR 78)."""
     for at, candidate in enumerate(candidates):
-        if _accepts(candidate.match, request, in_any_spelling=False):
+        if _rule_matches(candidate.match, request, in_any_spelling=False):
             services = protection.services_of(candidate)
             bypasses = (
                 protection.token_of(other) not in ("", protection.token_of(candidate))
                 and not services.isdisjoint(protection.services_of(other))
-                and _accepts(other.match, request, in_any_spelling=True)
+                and _rule_matches(other.match, request, in_any_spelling=True)
                 for other in candidates[:at]
             )
             return None if any(bypasses) else candidate
     return None
 
 
-def _accepts(match: HTTPMatch, request: SymbolicRequest, *, in_any_spelling: bool) -> bool:
+def _rule_matches(match: HTTPMatch, request: SymbolicRequest, *, in_any_spelling: bool) -> bool:
     value = match.path.value
     paths = {
         "exact": [(value, "", "")],
@@ -218,13 +220,13 @@ class IngressEntrance:
         for listener in entry.listeners or () if entry else ():
             if call.equals("port", listener.port):
                 tls = entry.tls.overridden(listener.tls)
-                if call.holds("TLS") == bool(tls.enabled or tls.sds) and self._leads(
+                if call.holds("TLS") == bool(tls.enabled or tls.sds) and self._selects_service(
                     listener, call
                 ):
                     return set(self._backends.reached(self._service, SymbolicRequest(call)))
         return set()
 
-    def _leads(self, listener: IngressListener, call: SymbolicCall) -> bool:
+    def _selects_service(self, listener: IngressListener, call: SymbolicCall) -> bool:
         rows = {row.name: row for row in listener.services or ()}
         own = rows.get(self._service)
         if listener.protocol == "tcp":
@@ -233,11 +235,13 @@ class IngressEntrance:
         if not (own or (kinds.WILDCARD in rows and chain and chain.protocol == listener.protocol)):
             return False
         hosts = (own and own.hosts) or [f"{self._service}.ingress.consul"]
-        matched = [_breadth(host) for host in hosts if _has_host(call, host)]
+        matched = [_host_rank(host) for host in hosts if _has_host(call, host)]
         others = (host for row in rows.values() if row is not own for host in row.hosts or ())
         return (
             bool(matched)
-            and not any(_breadth(host) < min(matched) and _has_host(call, host) for host in others)
+            and not any(
+                _host_rank(host) < min(matched) and _has_host(call, host) for host in others
+            )
             and _passes_policy(self._rules, self._gateway, call)
         )
 
@@ -249,5 +253,5 @@ def _has_host(call: SymbolicCall, pattern: str) -> bool:
     return call.equals("host", backwards)
 
 
-def _breadth(pattern: str) -> tuple[bool, int]:
+def _host_rank(pattern: str) -> tuple[bool, int]:
     return pattern.startswith("*"), -len(pattern)

@@ -1,7 +1,8 @@
-"""Finds an order of changes that servers accept, and in which no call passes that both ends deny.
+"""Finds an order of changes that servers accept, and that keeps the access rules in force.
 
-If possible, no call fails either that both ends allow. The search is depth-first, with conflict-directed
-backjumping (Prosser, 1993): an obstacle names the entries that cause it, and only their order is varied.
+No call passes that both the old and the new entries deny. If possible, no call fails that both allow.
+The search is depth-first, with conflict-directed backjumping (Prosser, 1993): an obstacle names the entries
+that cause it, and only their order is varied.
 Unlike replication, it writes no stand-ins, because an interruption would leave them in place.
 """
 
@@ -33,8 +34,10 @@ class NoSafeOrderError(Exception):
 
 
 class SafeOrder(NamedTuple):
+    """The keys of the changed entries, in the order of their writes."""
+
     keys: list[EntryKey]
-    premises: dict[EntryKey, set[EntryKey]]
+    dependencies: dict[EntryKey, set[EntryKey]]
     """For each change, the other entries on which its safety depends."""
     outages: list[str]
     """Describes the calls that fail between two of the writes."""
@@ -77,8 +80,10 @@ def find_order(transition: MeshTransition, preferred: Sequence[EntryKey]) -> Saf
         for at, key in enumerate(order)
         for flow in interruptible.intersection(flows[key])
     }
-    premises = {key: {each for flow in flows[key] for each in flow.keys} - {key} for key in order}
-    return SafeOrder(order, premises, sorted(filter(None, outages)))
+    dependencies = {
+        key: {each for flow in flows[key] for each in flow.keys} - {key} for key in order
+    }
+    return SafeOrder(order, dependencies, sorted(filter(None, outages)))
 
 
 class _Search:
@@ -168,16 +173,18 @@ class _Search:
         """If a check has scanned the entries, this tries which changes make a difference to it."""
         if not misfit.has_scanned:
             return misfit.keys
-        both = self._transition
+        old = self._transition.old
+        new = self._transition.new
+        changed = self._transition.changed
         causes = set()
-        for other in both.changed - {key}:
-            now, otherwise = (both.new, both.old) if other in self.done else (both.old, both.new)
-            self._state.place(other, otherwise.get(other))
-            found = self._state.misfit(key, both.new.get(key))
-            self._state.place(other, now.get(other))
+        for other in changed - {key}:
+            present, opposite = (new, old) if other in self.done else (old, new)
+            self._state.place(other, opposite.get(other))
+            found = self._state.misfit(key, new.get(key))
+            self._state.place(other, present.get(other))
             if found is None or found.reason != misfit.reason:
                 causes.add(other)
-        return frozenset(causes or both.changed)
+        return frozenset(causes or changed)
 
     def _older_rivals(self, key: EntryKey) -> Iterator[EntryKey]:
         """Of routes with equal matches, the oldest wins. New ones get their ages in the order of names."""
@@ -197,7 +204,7 @@ def _tie(*routes: kinds.HTTPRouteConfigEntry) -> bool:
     """Returns True if only their ages may decide which of two routes takes a request."""
     first, second = (
         {
-            (gateway, host.lower(), "" if path.match == "regex" else path.value, len(path.value))
+            (host.lower(), (gateway, "" if path.match == "regex" else path.value, len(path.value)))
             for gateway in gateways_of(route)
             for host in route.hostnames or [""]
             for rule in route.rules or ()
@@ -206,7 +213,7 @@ def _tie(*routes: kinds.HTTPRouteConfigEntry) -> bool:
         for route in routes
     )
     return any(
-        (one[0], one[2:]) == (other[0], other[2:]) and len({one[1], other[1]} - {""}) <= 1
-        for one in first
-        for other in second
+        match == other_match and (host == other_host or "" in (host, other_host))
+        for host, match in first
+        for other_host, other_match in second
     )

@@ -1,4 +1,4 @@
-"""Turns the changes for a directory into a checked and ordered plan, and carries it out."""
+"""Turns the changes for a directory into a checked and ordered plan, and applies it."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from proconsul.gitops.validation import TrialState, own_problem
 from proconsul.mesh.config_entries.transition import EntriesByKey
 from proconsul.util.command_errors import CommandError
 
-_YOUNGEST = 1 << 62
+_NEW_INDEX = 1 << 62
 """The `CreateIndex` that is assumed for new entries."""
 
 
 @dataclass(frozen=True, repr=False)
 class ApplyPlan:
-    """Changes in the order of their writes. They rest on the versions in `stored`."""
+    """Changes in the order of their writes. They were planned against the versions in `stored`."""
 
     changes: list[PlannedChange]
     stored: Versions
@@ -35,7 +35,7 @@ def make_plan(
     changes: Sequence[PlannedChange],
     default_policies: tuple[bool, ...],
 ) -> ApplyPlan:
-    """Validates and orders the changes. Raises `CommandError` with all entries that stand in the way."""
+    """Validates and orders the changes. Raises `CommandError` that names all entries at fault."""
     changes = _completed(directory, changes)
     by_key = {change.key: change for change in changes}
     old = {key: version.entry for key, version in stored.items()}
@@ -82,7 +82,7 @@ def _after(old: EntriesByKey, changes: Sequence[PlannedChange]) -> EntriesByKey:
         if change.wanted is None:
             del new[change.key]
         elif change.verb != "adopt":
-            age = change.stored.entry.create_index if change.stored else _YOUNGEST
+            age = change.stored.entry.create_index if change.stored else _NEW_INDEX
             new[change.key] = structs.replace(change.wanted.entry, create_index=age)
     return new
 
@@ -104,7 +104,7 @@ def _refuse_invalid(problems: Sequence[str]) -> None:
         raise CommandError("\n".join([head, *problems]))
 
 
-def carry_out(
+def apply_plan(
     plan: ApplyPlan, primary: PrimaryEntries, report: Callable[[PlannedChange, str | None], None]
 ) -> None:
     """Writes a plan, after the leader has checked all of its changes. Raises `CommandError`.
@@ -116,10 +116,10 @@ def carry_out(
         present = TrialState({key: version.entry for key, version in expected.items()})
         for change in plan.changes:
             entry = change.wanted.entry if change.wanted else None
-            primary.rehearse(change, fits_now=not present.misfit(change.key, entry))
+            primary.dry_run(change, fits_now=not present.misfit(change.key, entry))
         primary.require_all_unchanged(expected)
     for change in plan.changes:
-        primary.require_unchanged(plan.order.premises.get(change.key, ()), expected)
+        primary.require_unchanged(plan.order.dependencies.get(change.key, ()), expected)
         report(change, primary.write(change))
         if change.wanted:
             expected[change.key] = change.wanted

@@ -51,7 +51,8 @@ class PrimaryEntries:
         try:
             response = self.client.send(calls.config.list(kind, consistent=True))
             if self.client.settings.token in (None, "", ANONYMOUS_SECRET):
-                self.client.config.get(kind, _ANY_NAME)  # Servers tell no anonymous caller of gaps.
+                # Servers do not tell anonymous callers that a list was filtered.
+                self.client.config.get(kind, _ANY_NAME)
         except UnknownKindError:
             if kind != kinds.SERVICE_INTENTIONS:
                 return []
@@ -68,7 +69,7 @@ class PrimaryEntries:
         return response.result()
 
     def default_policies(self) -> tuple[bool, ...]:
-        """Returns True if calls pass without an intention, or False, or both if intentions hide that."""
+        """Returns whether calls pass without an intention: `(True,)`, `(False,)`, or both if unknown."""
         intention = self.client.intention
         # An intention for all services covers only the default namespace, unless it names all.
         if all(row.destination_namespace != kinds.WILDCARD for row in intention.list()):
@@ -77,7 +78,7 @@ class PrimaryEntries:
                 return (intention.check(source=nobody, destination=nobody).allowed,)
         return True, False
 
-    def rehearse(self, change: PlannedChange, *, fits_now: bool) -> None:
+    def dry_run(self, change: PlannedChange, *, fits_now: bool) -> None:
         """Lets the leader check a change, without effect. Unless it `fits_now`, only permissions count."""
         try:
             self.client.config.put(change.body(), cas=_NO_INDEX)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from typing_extensions import override
@@ -94,7 +95,7 @@ class TrialState:
         place_entry(self._store.tables, key, entry)
 
     def misfit(self, key: EntryKey, entry: kinds.ConfigEntry | None) -> Misfit | None:
-        """Returns why servers would refuse an entry, or with None the deletion of the stored one."""
+        """Returns why servers would refuse the write, or None. An `entry` of None is a deletion."""
         entries = self._entries
         for check in self._checks(entry or entries[key], entry):
             entries.forget_reads()
@@ -122,7 +123,7 @@ class TrialState:
         )
         yield lambda: config_graph.check(store.tables, kind, name, entry)
         for destination in self._destinations(named):
-            yield lambda name=destination: self._check_intentions(name, named, entry)  # type: ignore[misc]  # binds the loop's variable
+            yield partial(self._check_intentions, destination, named, entry)
         yield lambda: export_graph.check(store.tables, kind, name, entry)
 
     def _destinations(self, named: kinds.ConfigEntry) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from proconsul.cli.command import out_result
-from proconsul.cli.reports import decode_report, only_argument
+from proconsul.cli.reports import decode_report, only_argument, what_to_do
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.findings import FindingRow
@@ -36,4 +36,4 @@ def with_remedies(rows: Iterable[FindingRow]) -> Iterator[str]:
     """Yields two indented lines for each finding, and one more for each alternative of its remedy."""
     for row in rows:
         yield f"  {row.severity} ({printable(row.cause)}): {printable(row.reason)}"
-        yield f"  what to do: {printable(row.remedy)}".replace(". If ", ".\n    If ")
+        yield what_to_do(row.remedy)

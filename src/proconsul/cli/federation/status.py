@@ -20,7 +20,7 @@ from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, st
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.matrix import show_matrix
 from proconsul.cli.federation.site_findings import show_site, with_remedies
-from proconsul.cli.reports import decode_report, table, topology_lines
+from proconsul.cli.reports import decode_report, table, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
@@ -36,7 +36,7 @@ from proconsul.federation.status.status_report import (
 )
 from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
 from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
-from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.command_errors import error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
@@ -74,8 +74,6 @@ def show(parsed: Parsed) -> int:
 
     $ proconsul federation status -matrix
     """
-    if parsed["matrix"] and parsed.args:
-        raise UsageError("-matrix shows all sites, and takes no name")
     if parsed["matrix"]:
         return show_matrix(parsed)
     if parsed.args:
@@ -106,6 +104,20 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
 
 def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str]:
     """Yields the lines of the report in its readable form. Of many datacenters, each fault is shown once."""
+    yield from _own_server(report)
+    yield ""
+    yield from _datacenters(report, shows_all=shows_all)
+    if report.peering:
+        yield from _peers(report.peering)
+    yield from map(_namesake, report.namesakes)
+    if report.services:
+        shown = report.services if shows_all else report.services[:TABULATED_MAX]
+        yield f"\nServices without a healthy instance ({len(shown)} of {len(report.services)}):"
+        yield from with_remedies(shown)
+        yield "The exit status ignores these. That of `proconsul federation status SITE` does not."
+
+
+def _own_server(report: FederationStatus) -> Iterator[str]:
     role = "primary" if report.datacenter == report.primary_datacenter else "secondary"
     role = "branch" if report.datacenter in report.branches else role
     leader = "leader" if report.leader else "follower"
@@ -126,7 +138,10 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
             yield f"Certificate of {certificate.use} ends at {certificate.valid_until}"
             if certificate.problem:
                 yield f"  {certificate.subject}: {certificate.problem.remedy}"
-    yield ""
+
+
+def _datacenters(report: FederationStatus, *, shows_all: bool) -> Iterator[str]:
+    """Yields the table of datacenters, the table of findings, and then the details of each failure."""
     if len(report.datacenters) > TABULATED_MAX and not shows_all:
         groups = status_groups(report).items()
         yield from headline({state: [row.datacenter for row in rows] for state, rows in groups})
@@ -150,14 +165,6 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
             fault: name for fault, name in explained_under.items() if name != row.datacenter
         }
         yield from () if row.offline else _details(row, elsewhere, roots)
-    if report.peering:
-        yield from _peers(report.peering)
-    yield from map(_namesake, report.namesakes)
-    if report.services:
-        shown = report.services if shows_all else report.services[:TABULATED_MAX]
-        yield f"\nServices without a healthy instance ({len(shown)} of {len(report.services)}):"
-        yield from with_remedies(shown)
-        yield "The exit status ignores these. That of `proconsul federation status SITE` does not."
 
 
 def _findings(ranked: Sequence[RankedFinding]) -> Iterator[str]:
@@ -182,8 +189,7 @@ def _place(finding: Finding) -> str:
 
 def _namesake(row: NamesakeRow) -> str:
     finding = namesake_finding(row)
-    remedy = printable(finding.advice).replace(". If ", ".\n    If ")
-    return f"\nWARNING: {printable(finding.reason)}\n  what to do: {remedy}"
+    return f"\nWARNING: {printable(finding.reason)}\n{what_to_do(finding.advice)}"
 
 
 def _peers(report: PeeringReport) -> Iterator[str]:
@@ -214,8 +220,7 @@ def _peers(report: PeeringReport) -> Iterator[str]:
 def _peer_problem(problem: FindingRow) -> str:
     health = health_of(problem)
     label = "WARNING" if health == DEGRADED else f"{problem.part} {health}"
-    remedy = printable(problem.remedy).replace(". If ", ".\n    If ")
-    return f"  {label} ({problem.cause}): {printable(problem.reason)}\n  what to do: {remedy}"
+    return f"  {label} ({problem.cause}): {printable(problem.reason)}\n{what_to_do(problem.remedy)}"
 
 
 def _places_of_faults(rows: Sequence[DatacenterRow], relays: Sequence[str]) -> dict[str, str]:
@@ -375,8 +380,7 @@ def _failure(row: Probe, indent: str) -> Iterator[str]:
 
 
 def _remedy(row: Probe, indent: str) -> Iterator[str]:
-    advice = printable(row.finding().advice)
-    yield f"{indent}what to do: {advice}".replace(". If ", f".\n{indent}  If ")
+    yield what_to_do(row.finding().advice, indent)
 
 
 def _milliseconds(value: float | None) -> str:

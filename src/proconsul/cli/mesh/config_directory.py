@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import re
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out, out_result
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    confirms,
+    connect,
+    err,
+    out,
+    out_result,
+)
 from proconsul.cli.mesh.config_entries import warn_of_open_paths
 from proconsul.cli.mesh.disconnect import losing_sources, note_spared_pairs
 from proconsul.cli.mesh.primary import in_primary
@@ -106,12 +114,12 @@ def diff(parsed: Parsed) -> int:
 )
 def apply(parsed: Parsed) -> None:
     """Writes the config entries of all HCL and JSON files below a directory to the
-    primary. It validates all of them first. No state on the way allows a call
+    primary. It validates all of them first. No intermediate state allows a call
     that both the old and the new entries deny. After an interruption, repeat it.
 
     $ proconsul config apply -prune policy
     """
-    from proconsul.gitops.planner import carry_out
+    from proconsul.gitops.planner import apply_plan
 
     directory, primary, stored = _read(parsed)
     changes = _compare(parsed, directory, stored, forces=parsed["force"])
@@ -124,7 +132,7 @@ def apply(parsed: Parsed) -> None:
     plan = _plan(directory, primary, stored, changes)
     if parsed["prune"] and changes and not parsed["yes"]:
         _confirm_pruning(directory, stored, len(changes))
-    carry_out(plan, primary, _announce)
+    apply_plan(plan, primary, _announce)
     _advise(primary.client, plan.changes)
     summary = f"==> Changes applied: {len(changes)}" if changes else "==> Nothing to change"
     out_result(parsed, _document(plan), summary)
@@ -205,11 +213,8 @@ def _confirm_pruning(directory: EntryDirectory, stored: Versions, count: int) ->
         )
     else:
         return
-    if sys.stdin.isatty():
-        out(f"{effect}.\nDelete them? [y/N]")
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
-            return
-    raise CommandError(f"{effect}. If you want that, add -yes")
+    if not confirms(f"{effect}.\nDelete them?"):
+        raise CommandError(f"{effect}. If you want that, add -yes")
 
 
 def _announce(change: PlannedChange, warning: str | None = None) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 import time
 from collections.abc import Sequence
 from functools import cache, partial
@@ -13,6 +12,7 @@ from proconsul.cli.command import (
     CLIENT_FLAGS,
     JSON_FLAG,
     command,
+    confirms,
     connect,
     load_file,
     out,
@@ -282,10 +282,8 @@ def _mention_terms(directory: str) -> None:
 
 
 def _ask_consent(directory: str) -> None:
-    if sys.stdin.isatty():
-        out(f"To get certificates, you have to agree to {_terms(directory)}.\nDo you agree? [y/N]")
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
-            return
+    if confirms(f"To get certificates, you have to agree to {_terms(directory)}.\nDo you agree?"):
+        return
     raise CommandError(
         f"The site needs a certificate. Read {_terms(directory)} and add -agree-to-terms, or give"
         " -cert-file and -key-file"

@@ -33,6 +33,9 @@ def show(parsed: Parsed) -> None:
     gets the address and the TLS files of this command, but never its token.
 
     $ proconsul mesh scrape-config
+
+    With -findings, it scrapes the findings of all sites instead, for the alerts:
+
     $ proconsul mesh scrape-config -findings
     """
     if parsed.args:

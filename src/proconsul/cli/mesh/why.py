@@ -29,8 +29,9 @@ _VERDICTS = {
 }
 """The exit status and the sentence for each verdict."""
 _PLACE_FLAGS = ("upstream-datacenter", "peer", "source-peer")
+_CALL_FLAGS = frozenset({*_PLACE_FLAGS, "datacenter", "method", "header", "gateway"})
 _PLACE = re.compile(r"dc:|(server|service):(?!\d{4,5}$)")
-"""The beginning of an end of the path test. `server:8080` is an upstream with its port."""
+"""Matches an argument that selects the path test. `server:8080` is an upstream with its port."""
 _ROLES = {
     "skipped": " (calls fail over to a later path)",
     "drained": " (drained, so calls take another path)",
@@ -78,13 +79,7 @@ def explain(parsed: Parsed) -> int:
     $ proconsul mesh why web service:api@dc2
     """
     if any(_PLACE.match(end) for end in parsed.args):
-        if flags := parsed.given.keys() & {
-            *_PLACE_FLAGS,
-            "datacenter",
-            "method",
-            "header",
-            "gateway",
-        }:
+        if flags := parsed.given.keys() & _CALL_FLAGS:
             raise UsageError(f"-{min(flags)} does not apply to dc:, server: and service:")
         return _test_path(parsed, *map(_path_end, _two_ends(parsed, "ends")))
     is_url = bool(parsed.args) and "://" in parsed.args[0]

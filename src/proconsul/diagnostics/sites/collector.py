@@ -40,23 +40,15 @@ class SiteCollector:
         self.watch = SiteWatch(parts, self.own)
 
     async def findings(self, request: FindingsRequest, authorizer: Authorizer) -> FindingsReport:
-        """Raises `NoPathToDatacenterError` if the named site is unknown, or not visible from a branch."""
+        """Returns the findings of the requested sites, without the names that the token may not read.
+
+        Raises `NoPathToDatacenterError` if the named site is unknown, or not visible from a branch.
+        """
         context = self._context
         known = self._known()
-        roles = context.membership.roles
         primary = context.config.identity.primary_datacenter
-        visible = {context.datacenter} if context.is_branch else known
-        if request.site and request.site not in visible:
-            raise NoPathToDatacenterError
-        linked = neighbours(roles.topology, context.datacenter, primary, visible)
-        shown = [request.site] if request.site else sorted(linked)
-        # Other sites may call the named one, or take over its calls.
-        names = sorted({*linked, *shown})
-        if request.follow:
-            results = await self.watch.latest(names)
-        else:
-            in_full = () if request.only_services else {*shown, primary}
-            results = await self.watch.read_once(names, in_full)
+        results = await self._read_reports(request, known)
+        shown = [request.site] if request.site else sorted(results)
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
         is_branch = context.is_branch  # It does not know all datacenters.
@@ -78,6 +70,23 @@ class SiteCollector:
             _site(name, found[name], name in reports, last_seen.get(name, 0.0)) for name in shown
         )
         return FindingsReport(context.datacenter, await compute(tuple, sites))
+
+    async def _read_reports(
+        self, request: FindingsRequest, known: set[str]
+    ) -> dict[str, SiteReport | NoReport]:
+        """Reads all linked sites even for one named site, since they may call it or take over its calls."""
+        context = self._context
+        primary = context.config.identity.primary_datacenter
+        visible = {context.datacenter} if context.is_branch else known
+        if request.site and request.site not in visible:
+            raise NoPathToDatacenterError
+        linked = neighbours(context.membership.roles.topology, context.datacenter, primary, visible)
+        names = sorted({*linked, request.site} - {""})
+        if request.follow:
+            return await self.watch.latest(names)
+        # Only the primary knows whose shared keys lag.
+        in_full = (request.site, primary) if request.site else names
+        return await self.watch.read_once(names, () if request.only_services else in_full)
 
     def _known(self) -> set[str]:
         """Returns all datacenters, also those that are listed but have never connected."""
@@ -103,7 +112,7 @@ class SiteCollector:
         return lambda site, service: site in authorizers and authorizers[site].service_read(service)
 
     def _own_finding(self, row: FindingRow, site: str, authorizer: Authorizer) -> Finding:
-        """Machines are named with their site, since many sites have machines of one name."""
+        """Prefixes the machines in a remedy with their site, since many sites use the same names."""
         finding = received(row, site)
         if finding.peer and not authorizer.peering_read():
             remedy = investigate('ask again with a token that has peering = "read"')

@@ -58,8 +58,10 @@ class Outage(NamedTuple):
             services.FAILED_OVER: f", so {calls} fail over",
         }
         count = self.down.instances
-        lack = f"none of the {count} instances of {self.service} is healthy"
-        lack = lack if count > 1 else f"{self.service} has no healthy instance"
+        if count > 1:
+            lack = f"none of the {count} instances of {self.service} is healthy"
+        else:
+            lack = f"{self.service} has no healthy instance"
         return self.cause.found(
             f"{lack}{effect.get(self.cause, '')}: {state.format_map(names)}",
             datacenter=site,
@@ -70,12 +72,12 @@ class Outage(NamedTuple):
 
 
 def find_outages(
-    reports: Mapping[str, SiteReport], unchecked: Callable[[str], bool], silent: Collection[str]
+    reports: Mapping[str, SiteReport], may_exist: Callable[[str], bool], silent: Collection[str]
 ) -> list[Outage]:
     """Returns one outage for each dead service of a site, and one for each that its calls do not find.
 
-    `unchecked(name)` is True for a datacenter that may exist. If it has no report, it may take the calls,
-    unless it is `silent`. A silent one has its own finding, so no service counts as missing there.
+    A datacenter without a report is assumed to take the calls if it `may_exist` and is not `silent`.
+    A silent one has its own finding, so no service counts as missing there.
     """
     down = {
         (site, go_lower(row.name)): row for site, report in reports.items() for row in report.down
@@ -89,7 +91,7 @@ def find_outages(
     def may_serve(site: str, service: str) -> bool:
         if site in serving:
             return service in serving[site]
-        return (site, service) not in down and site not in silent and unchecked(site)
+        return (site, service) not in down and site not in silent and may_exist(site)
 
     def of_path(site: str, path: CallPath) -> Iterator[Outage]:
         remote = [target for target in path.targets if target[0] != site]

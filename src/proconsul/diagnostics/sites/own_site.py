@@ -1,6 +1,6 @@
 """`Status.Findings`: the report of this server's datacenter. Any server makes it, also without a leader.
 
-It works only while somebody asks, and sends nothing to other datacenters unless there is a fault.
+It works only while there are requests, and sends nothing to other datacenters unless there is a fault.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ SERVER_S = 5.0
 
 
 class OwnSite:
-    """All callers share the work."""
+    """Makes the report of this datacenter. Concurrent callers share one summary and one inspection."""
 
     def __init__(self, parts: SiteParts) -> None:
         context = parts.context
@@ -75,7 +75,10 @@ class OwnSite:
         self._inspected: object = None
 
     async def respond(self, request: SiteReportRequest) -> SiteReport:
-        """Returns the report, with an index once it has another one or after `WAIT_S`."""
+        """Serves a remote request like `report`.
+
+        Raises `PermissionDeniedError` if ACLs are enabled, but callers need not prove that they are servers.
+        """
         config = self._context.config
         if request.only_server:
             return SiteReport(findings=tuple(map(FindingRow.of, await self._of_this_server())))
@@ -84,7 +87,7 @@ class OwnSite:
         return await self.report(request)
 
     async def report(self, request: SiteReportRequest) -> SiteReport:
-        """Does the same as `respond` for this server itself, which needs no permission."""
+        """Returns the report once its index differs from the request's, or else after `WAIT_S` seconds."""
         deadline = self._clock() + WAIT_S
         while True:
             report = await self._current(request)
@@ -128,7 +131,7 @@ class OwnSite:
         versions = (
             id(store.tables),  # A restore replaces them.
             [run_to_completion(row.service_dump(readable=False)).index for row in self._catalogs()],
-            store.config_entries.all(PROXY_DEFAULTS).index,  # It is that of all kinds.
+            store.config_entries.all(PROXY_DEFAULTS).index,  # All kinds share one index.
             store.intentions.version().index,
             store.queries.all().index,
             {neighbor.datacenter for neighbor in ranking},

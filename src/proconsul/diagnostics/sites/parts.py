@@ -19,7 +19,7 @@ from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteParts:
-    """`detoured` is a live view of the datacenters to which this server takes a detour."""
+    """The dependencies of `diagnostics.sites`."""
 
     context: ServerContext
     network: ServerNetwork
@@ -32,3 +32,4 @@ class SiteParts:
     peering: PeeringReporter
     snapshots: ScheduledSnapshots
     detoured: Collection[str]
+    """A live view of the datacenters to which this server takes a detour."""

@@ -34,14 +34,14 @@ REFUSED_RETRY_S = 600.0
 
 
 class NoReport(NamedTuple):
-    """Why a site has no report. `error` is empty if it does not respond."""
+    """The reason why a site has no report. Without any field, the site does not respond."""
 
     error: str = ""
     is_too_old: bool = False
 
 
 class SiteWatch:
-    """`run` has to be running."""
+    """Reads the reports of sites, once or continuously. `latest` needs `run` to be running."""
 
     def __init__(self, parts: SiteParts, own: OwnSite) -> None:
         self._parts = parts
@@ -144,11 +144,8 @@ class SiteWatch:
         except (DomainError, RemoteError) as error:
             return NoReport(str(error))
         except (ProconsulError, TimeoutError) as error:
-            return (
-                NoReport(str(error) or "timeout")
-                if name == parts.context.datacenter
-                else NoReport()
-            )
+            is_own = name == parts.context.datacenter  # It is never silent.
+            return NoReport(str(error) or "timeout") if is_own else NoReport()
         return result
 
     async def _call(

@@ -62,12 +62,12 @@ class CallPath(GoStruct, frozen=True):
 
 
 class SiteReportRequest(GoStruct, frozen=True):
-    """With an index, the call waits until the report has another one."""
+    """The request of `Status.Findings`. It blocks while the report's index is `min_query_index`."""
 
     min_query_index: int = 0
     only_services: bool = False
     only_server: bool = False
-    """Asks for the findings that only this server can make. Its own datacenter's servers send that."""
+    """Asks for the findings that only this server can make. Servers of the same datacenter set it."""
 
 
 class SiteReport(GoStruct, frozen=True):
@@ -126,7 +126,7 @@ class SiteFindings(ReportRecord, frozen=True):
 
     name: str
     reports: bool
-    """If False, its only finding says why."""
+    """False if the site has sent no report. Its own findings are then replaced by one that says why."""
     severity: Severity | None
     findings: tuple[FindingRow, ...]
     last_seen: str | None = None

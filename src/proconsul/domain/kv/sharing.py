@@ -15,11 +15,14 @@ from proconsul.domain.system_metadata import Record
 from proconsul.util.goquote import go_quote
 
 HASH_BYTES = 16
+ROW_OVERHEAD_BYTES = 24
+"""The approximate size of an encoded row without its key and its value."""
 SHARES_MAX = 64
 KEYS_MAX = 100_000
 BYTES_MAX = 64 << 20
 """The limits for one prefix. A datacenter applies its first copy in one step."""
 EARLIER_MAX = 16
+"""The number of promotions that a `SharedPrefix` records."""
 
 
 class KeysVersion(GoStruct, frozen=True, gc=False):
@@ -98,7 +101,7 @@ class SharedRow(GoStruct, frozen=True, gc=False):
 
 
 class PrefixChange(GoStruct, frozen=True, gc=False):
-    """Writes the record of a prefix, or deletes it."""
+    """The write or the deletion of a prefix's record."""
 
     prefix: str = ""
     record: str = ""

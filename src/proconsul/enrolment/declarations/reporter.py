@@ -43,7 +43,7 @@ REPORT_S = 30.0
 
 
 class DeclarationReporter:
-    """`run` works until it is cancelled."""
+    """Signs this machine's declarations, and sends them to the leader while `run` is running."""
 
     def __init__(
         self,

@@ -45,7 +45,7 @@ class Copies:
         self._local: dict[str, KeyTree] = {}
         self._transfer = Transfer(self._local_tree)
         self._tag = ""
-        """That of the last response that was committed."""
+        """The tag of the last response that was committed."""
         self._conflicts: dict[str, int] = {}
         """By prefix: the number of keys that a copy would destroy."""
         self.replicator = Replicator(
@@ -70,9 +70,8 @@ class Copies:
         store = self._context.store
         entries = store.config_entries.all_of_type(SharedKeysConfigEntry)
         parts = (store.kv.part(entry.prefix).watch for entry in self._entries())
-        roles = store.metadata.watch(
-            ROLES
-        )  # a confinement can add this datacenter to `AllBranches`
+        # A confinement can add this datacenter to `AllBranches`.
+        roles = store.metadata.watch(ROLES)
         return entries.watch.merged(store.kv.shared_prefixes().watch, roles, *parts)
 
     async def run(self) -> None:
@@ -102,13 +101,13 @@ class Copies:
         for prefix in list(self._conflicts):
             local = await self._local_tree(prefix)
             if prefix in self._conflicts and (received := self._transfer.trees.get(prefix)):
-                self._conflicts[prefix] = len(self._endangered(prefix, local, received))
+                self._conflicts[prefix] = len(self._keys_at_risk(prefix, local, received))
                 if not self._conflicts[prefix]:
                     del self._conflicts[prefix]
                     return True
         return False
 
-    def _endangered(self, prefix: str, local: KeyTree, received: KeyTree) -> set[str]:
+    def _keys_at_risk(self, prefix: str, local: KeyTree, received: KeyTree) -> set[str]:
         """Returns the local keys that a copy would change, delete or unlock."""
         changed = (key for key in local.differing_keys(received) if key in local.rows)
         return {*changed, *self._context.store.tables.locks.part(prefix)}
@@ -123,25 +122,6 @@ class Copies:
     async def fetch(self, min_index: int, token: str) -> tuple[int, s.KeyChanges | None]:
         """Receives the primary's keys. Returns None in place of the response if nothing has changed."""
         context = self._context
-
-        async def ask(tag: str, known: list[s.KnownKeys]) -> s.KeyChanges:
-            request = s.KeyChangesRequest(
-                token=token,
-                min_query_index=min_index if tag else 0,
-                max_query_time_ns=WAIT_NS,
-                site=context.datacenter,
-                tag=tag,
-                known=known,
-            )
-            try:
-                return await context.primary.read(methods.KVS_SHARED_CHANGES, request)
-            except UnknownMethodError:
-                if self._entries():
-                    raise
-                return s.KeyChanges(
-                    tag="none"
-                )  # The primary was downgraded after the sharing ended.
-
         await self._settle()
         stored = {
             prefix: s.KnownKeys(
@@ -151,8 +131,27 @@ class Copies:
             for prefix, record in context.store.kv.shared_prefixes().value.items()
         }
         tag = self._tag if min_index else ""
-        response = await self._transfer.run(ask, stored, tag)
+        response = await self._transfer.run(partial(self._request, min_index, token), stored, tag)
         return response.index, None if response.tag == tag else response
+
+    async def _request(
+        self, min_index: int, token: str, tag: str, known: list[s.KnownKeys]
+    ) -> s.KeyChanges:
+        request = s.KeyChangesRequest(
+            token=token,
+            min_query_index=min_index if tag else 0,
+            max_query_time_ns=WAIT_NS,
+            site=self._context.datacenter,
+            tag=tag,
+            known=known,
+        )
+        try:
+            return await self._context.primary.read(methods.KVS_SHARED_CHANGES, request)
+        except UnknownMethodError:
+            if self._entries():
+                raise
+            # The primary was downgraded after the sharing ended.
+            return s.KeyChanges(tag="none")
 
     async def commit(self, rows: s.KeyChanges, last_index: int, progress: RoundProgress) -> None:
         """Makes all copies equal to the response in one step, so that each transaction appears whole."""
@@ -167,7 +166,7 @@ class Copies:
                 if not changes.is_suspended:
                     await self._add_prefix(plan, changes, is_first=not last_index)
             if any(stamp_of(context.store.tables, prefix) != stamps[prefix] for prefix in shares):
-                continue  # A local write came between.
+                continue  # A local write has changed the keys meanwhile.
             self._conflicts = plan.conflicts
             if await plan.commit(context, progress):
                 break
@@ -188,13 +187,13 @@ class Copies:
         received = self._transfer.trees[prefix]
         copy = stored if stored and share.inherits(stored, local.digest) else None
         is_ancestor = copy is not None and share.continues(copy, local.digest)
-        endangered = set() if is_ancestor else self._endangered(prefix, local, received)
-        if endangered and (copy or not changes.overwrites):
-            plan.conflicts[prefix] = len(endangered)
+        at_risk = set() if is_ancestor else self._keys_at_risk(prefix, local, received)
+        if at_risk and (copy or not changes.overwrites):
+            plan.conflicts[prefix] = len(at_risk)
             if stored and not copy:  # The sharing has ended and begun again.
                 plan.released.append(prefix)
             return
-        plan.overwritten += endangered
+        plan.overwritten += at_risk
         is_current = copy and (copy.id, copy.version.term) == (share.id, share.version.term)
         # A first round also stores a later position, which a promotion compares with those of other copies.
         if local.digest != received.digest or not is_current or (is_first and copy != share):

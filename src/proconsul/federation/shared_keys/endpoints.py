@@ -62,7 +62,10 @@ async def settle_records(context: ServerContext) -> None:
 def shared_keys(
     context: ServerContext, routed: Callable[[], list[str]], log_index: Callable[[], int]
 ) -> Subsystem:
-    """`routed()` returns the datacenters with a known server, and `log_index()` the last applied index."""
+    """Returns the subsystem.
+
+    `routed()` returns the datacenters with a known server, and `log_index()` the last applied Raft index.
+    """
 
     def datacenters() -> set[str]:
         roles = context.membership.roles

@@ -48,24 +48,27 @@ class _Share(Struct):
     """Since when this leader has served the prefix, on the loop's clock."""
     history: KeyHistory = field(default_factory=lambda: KeyHistory(KeyTree.empty()))
     problem: Finding | None = None
-    behind_s: dict[str, float | None] = field(default_factory=dict)
-    """By datacenter: since when it has lacked a change, or None. One that never had all has no row."""
+    behind_since_s: dict[str, float | None] = field(default_factory=dict)
+    """By datacenter: since when it has lacked a change, or None. It has no row before its first copy."""
     sent: dict[str, tuple[str, float]] = field(default_factory=dict)
     """By datacenter: the digest in its last response, and the time of that."""
 
-    def heard(self, site: str, stored: str) -> None:
+    def note_stored(self, site: str, stored: str) -> None:
         """Notes the digest of a datacenter's copy."""
         sent, sent_s = self.sent.get(site, (None, 0.0))
         if stored == self.history.tree.digest:
-            self.behind_s[site] = None
+            self.behind_since_s[site] = None
         elif stored == sent:  # Under constant writes, it never has the latest keys.
-            self.behind_s[site] = sent_s
-        elif self.behind_s.get(site, 0.0) is None:
-            self.behind_s[site] = asyncio.get_running_loop().time()
+            self.behind_since_s[site] = sent_s
+        elif self.behind_since_s.get(site, 0.0) is None:
+            self.behind_since_s[site] = asyncio.get_running_loop().time()
 
 
 class Originals:
-    """`datacenters()` returns the names of all known ones, and `log_index()` the last applied Raft index."""
+    """The shared prefixes of the primary's leader.
+
+    `datacenters()` returns the names of all known datacenters, and `log_index()` the last applied Raft index.
+    """
 
     def __init__(
         self,
@@ -77,7 +80,7 @@ class Originals:
         self._datacenters = datacenters
         self._log_index = log_index
         self._shares: dict[str, _Share] = {}
-        """By prefix. All of them show the same moment of the store."""
+        """By prefix. All of them are from one read snapshot."""
         self._watch: Watch | None = None
         """Fires once `_shares` is outdated."""
         self._index = 0
@@ -109,7 +112,7 @@ class Originals:
             await self._refresh()
             shares = list(self._shares_of(site, known, is_branch=bool(call.branch)))
             for share in shares:
-                share.heard(site, known.get(share.entry.prefix, s.KnownKeys()).stored)
+                share.note_stored(site, known.get(share.entry.prefix, s.KnownKeys()).stored)
             tag = _tag(shares)
             if tag != request.tag:
                 for share in shares:
@@ -184,7 +187,9 @@ class Originals:
         now_s = asyncio.get_running_loop().time()
         for share, tree in loaded:
             if tree.digest != share.history.tree.digest:
-                share.behind_s = {site: at or now_s for site, at in share.behind_s.items()}
+                share.behind_since_s = {
+                    site: at or now_s for site, at in share.behind_since_s.items()
+                }
             share.history.advance(tree)
         self._shares = {share.entry.prefix: share for share, _ in loaded}
         self._changed.fire()
@@ -213,13 +218,13 @@ class Originals:
         now_s = asyncio.get_running_loop().time()
         sites = {name for name in known if entry.includes(name, is_branch=is_branch(name))}
         for site in sites.union(entry.datacenters or ()) - {WILDCARD, self._context.datacenter}:
-            since_s = share.behind_s.get(site, share.began_s)
+            since_s = share.behind_since_s.get(site, share.began_s)
             if since_s is not None and now_s - since_s >= LAG_S:
                 yield site
 
 
 def _tag(shares: list[_Share]) -> str:
-    """Returns a digest of all that a datacenter acts on. The index is left out, since others move it."""
+    """Returns a digest of what a datacenter acts on. It omits the index, which unrelated writes raise."""
     parts = [
         (row.record.prefix, row.record.id, row.record.version.term, row.record.version.digest)
         for row in shares

@@ -24,7 +24,7 @@ STALLS_MAX = 4
 
 
 class Transfer:
-    """`local(prefix)` returns the tree of this datacenter's keys, from which a transfer begins."""
+    """The keys received so far. `local(prefix)` returns the local ones, from which a transfer begins."""
 
     def __init__(self, local: Callable[[str], Awaitable[KeyTree]]) -> None:
         self._local = local
@@ -33,13 +33,13 @@ class Transfer:
 
     async def run(
         self,
-        ask: Callable[[str, list[s.KnownKeys]], Awaitable[s.KeyChanges]],
+        request: Callable[[str, list[s.KnownKeys]], Awaitable[s.KeyChanges]],
         stored: Mapping[str, s.KnownKeys],
         tag: str,
     ) -> s.KeyChanges:
-        """Returns a response that `trees` equal, or one that has the given `tag`.
+        """Returns the response that completes `trees`, or one with the given `tag` if nothing has changed.
 
-        `ask(tag, known)` calls the primary. `stored` describes the committed copies, by prefix. Raises
+        `request(tag, known)` calls the primary. `stored` describes the committed copies, by prefix. Raises
         `ProconsulError` or `TimeoutError`.
         """
         for prefix in stored.keys() - self.trees.keys():
@@ -47,7 +47,7 @@ class Transfer:
         known = [s.KnownKeys(prefix, tree.digest) for prefix, tree in self.trees.items()]
         stalls = 0
         while stalls < STALLS_MAX:
-            response = await ask(tag, [_with_stored(row, stored) for row in known])
+            response = await request(tag, [_with_stored(row, stored) for row in known])
             if response.tag == tag:
                 return response
             tag = ""
@@ -75,7 +75,7 @@ class Transfer:
         return changes.is_suspended or self.trees[share.prefix].digest == share.version.digest
 
     def _next_request(self, shares: list[s.ShareChanges]) -> list[s.KnownKeys]:
-        """Names our rows in the buckets that differ. Without their digests, it asks for those."""
+        """Names our rows in the buckets that differ. Without the buckets' digests, it requests them."""
         known = []
         capacity = NAMED_ROWS_MAX
         for changes in shares:

@@ -11,7 +11,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from proconsul.domain.base import view_of
-from proconsul.domain.kv.sharing import HASH_BYTES, SharedRow
+from proconsul.domain.kv.sharing import HASH_BYTES, ROW_OVERHEAD_BYTES, SharedRow
 from proconsul.domain.kv.types import DirEntry
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import Steps
@@ -31,7 +31,7 @@ def bucket_of(key: str) -> int:
 
 def size_of(row: DirEntry | SharedRow) -> int:
     """Returns about how many bytes a row has in a message."""
-    return len(row.key) + len(row.raw_value) + 24
+    return len(row.key) + len(row.raw_value) + ROW_OVERHEAD_BYTES
 
 
 def _hash_of(row: DirEntry) -> bytes:

@@ -7,18 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import suppress
 from typing import TypeVar
 
 from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls
 from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.certificates import Certificates
-from proconsul.mesh.builtin_proxy.daemon_thread import DaemonThread
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_critical
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 
 T = TypeVar("T")
@@ -34,8 +33,8 @@ class _Agent:
         self._client = client
 
     async def execute(self, call: ApiCall[T]) -> T:
-        with closing(DaemonThread()) as thread:
-            return await thread.run(partial(self._client.execute, call))
+        # Each request has its own thread, so one that has timed out delays no other.
+        return await WorkerPool("agent").run(self._client.execute, call)
 
 
 class SingleCall:
@@ -129,12 +128,12 @@ class SingleCall:
         self, route: DialRoute, seen: str, *, has_answered: bool = False
     ) -> CommandError:
         cause = await self._cause(route, has_answered=has_answered)
-        # The catalog is the called site's own word, and must not hide a wrong certificate.
+        # The called site controls its catalog, and could otherwise hide a wrong certificate.
         attempt = f"\nThe last attempt failed: {seen}" if cause and route.addresses else ""
         return CommandError(f"Cannot reach {_name(route)}: {cause or seen}{attempt}")
 
     async def _cause(self, route: DialRoute, *, has_answered: bool) -> str | None:
-        """Returns what the intentions and the catalog say against the call. They may say nothing."""
+        """Returns a diagnosis from the intentions and the catalog. They may give none."""
         if has_answered and (denial := await self._denial(route)):
             return denial
         there = route.datacenter

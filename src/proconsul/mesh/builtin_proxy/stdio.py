@@ -11,11 +11,10 @@ import os
 import select
 import socket
 import stat
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import suppress
 
-from proconsul.mesh.builtin_proxy.daemon_thread import DaemonThread
 from proconsul.net.stream import PushStream
+from proconsul.runtime.workers import WorkerPool
 
 CHUNK_BYTES = 256 * 1024
 FLUSH_POLL_S = 0.01
@@ -23,9 +22,9 @@ FLUSH_POLL_S = 0.01
 
 async def send_input(descriptor: int, stream: PushStream) -> None:
     """Sends the input, and closes our side of the stream. Raises `StreamError` and OSError."""
-    with closing(DaemonThread()) as thread:
-        while data := await thread.run(partial(_read, descriptor)):
-            await stream.write(data)
+    reader = WorkerPool("input")
+    while data := await reader.run(_read, descriptor):
+        await stream.write(data)
     await stream.write_eof()
     while stream.write_buffer_size:  # noqa: ASYNC110 - transports have no event for this
         await asyncio.sleep(FLUSH_POLL_S)
@@ -34,10 +33,10 @@ async def send_input(descriptor: int, stream: PushStream) -> None:
 async def write_output(first: bytes, stream: PushStream, descriptor: int) -> None:
     """Writes `first` and the rest of the stream, and closes the output. Raises `StreamError` and OSError."""
     data = first
-    with closing(DaemonThread()) as thread:
-        while data:
-            data = await thread.run(partial(_write, descriptor, data))
-            data = data or await stream.read(CHUNK_BYTES)
+    writer = WorkerPool("output")
+    while data:
+        unwritten = await writer.run(_write, descriptor, data)
+        data = unwritten or await stream.read(CHUNK_BYTES)
     _end_output(descriptor)
 
 

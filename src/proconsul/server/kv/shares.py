@@ -58,7 +58,7 @@ class CopyCommand:
         if self._part_bytes and self._part_bytes + size > PART_BYTES:
             self._parts.append(([], []))
             self._part_bytes = 0
-        self._part_bytes += size + 24
+        self._part_bytes += size + s.ROW_OVERHEAD_BYTES
         self.size += 1
 
     async def commit(self, context: ServerContext) -> None:

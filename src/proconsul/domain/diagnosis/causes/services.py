@@ -41,7 +41,7 @@ UNHEALTHY = Cause(
     "service-unhealthy",
     Component.SERVICES,
     Severity.WARNING,
-    "A service has no healthy instance. No caller is known, but those that use DNS never are.",
+    "A service has no healthy instance. No caller is known, but callers that use DNS cannot be seen.",
     _REPAIR,
     follows_from=DOWN.follows_from,
     same_node=True,

@@ -35,8 +35,8 @@ export function federation() {
 /** @param {Matrix} matrix */
 function overview(matrix) {
   const findings = findingsFeed();
-  const judged = withFindings(matrix, findings.value);
-  const all = judged.Datacenters;
+  const rated = withFindings(matrix, findings.value);
+  const all = rated.Datacenters;
   const chosen = all.find(({ Name }) => Name === (parameter("dc") || matrix.Datacenter)) ?? all[0];
   const peers = peersOf(matrix);
   if (!grids.has(matrix)) grids.set(matrix, grid(matrix));
@@ -56,7 +56,7 @@ function overview(matrix) {
       ),
       ...(peers.length ? [tally("Peers", peers)] : []),
     ])}
-    ${all.length > RING_MAX ? manySites(judged, chosen) : fewSites(judged, chosen, grids.get(matrix))}
+    ${all.length > RING_MAX ? manySites(rated, chosen) : fewSites(rated, chosen, grids.get(matrix))}
     ${all.length > RING_MAX && grids.get(matrix)}`;
 }
 

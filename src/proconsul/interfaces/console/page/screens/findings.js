@@ -88,14 +88,14 @@ export function withFindings(matrix, report) {
   const states = { critical: "fails", warning: "degraded", unknown: "unknown" };
   const sites = new Map(report?.Sites.map((site) => [site.Name, site]));
   /** @param {Datacenter} datacenter */
-  function judged(datacenter) {
+  function rated(datacenter) {
     const { Severity, Findings = [] } = sites.get(datacenter.Name) ?? {};
     const State = states[Severity ?? ""];
     const isWorse = datacenter.State === "works" || (State === "fails" && datacenter.State === "degraded");
     const Problem = Findings.find((finding) => finding.Severity === Severity) ?? null;
     return State && isWorse ? { ...datacenter, State, Problem } : datacenter;
   }
-  return { ...matrix, Datacenters: matrix.Datacenters.map(judged) };
+  return { ...matrix, Datacenters: matrix.Datacenters.map(rated) };
 }
 
 /**
