@@ -112,8 +112,10 @@ class TokenResolver:
             return self._down if self.enabled else EVERYTHING
         found = self._confine(await self.authorizer_of(policies), token, self._env.datacenter)
         self._env.metrics.sample("consul.acl.ResolveToken", (self._env.monotonic() - began) * 1000)
-        if self._changes == changes:  # a change in the meantime may be missing from the result
+        if self._changes == changes:
             self._cache(secret, found, until.deadline)
+        else:  # The result may lack that change, and a blocking query may be about to start with it.
+            self.watches.recheck({secret})
         return found
 
     async def resolve_in(self, datacenter: str, secret: str, *, default_allow: bool) -> Authorizer:
@@ -191,9 +193,12 @@ class TokenResolver:
         return token, roles, policies
 
     def forget(self, noun: str, row_id: str) -> None:
-        """Forget everything that follows from a `token` (given by its secret), `policy` or `role`."""
+        """Forgets everything that follows from a `token` (given by its secret), `policy` or `role`.
+
+        A policy or role affects all tokens, since nothing records which of them use it.
+        """
         self._remote.forget(noun, row_id)
-        self.forget_all()
+        self._forget_tokens({row_id} if noun == "token" else None)
 
     def use(self, source: TokenSource, acl_datacenter: str) -> None:
         """Changes where rows are looked up, as after a promotion. `source` must read the same state."""
@@ -224,6 +229,10 @@ class TokenResolver:
 
     def _changed(self, secrets: set[str] | None) -> None:
         self._following = False
+        self._forget_tokens(secrets)
+
+    def _forget_tokens(self, secrets: set[str] | None) -> None:
+        # The anonymous token also stands for the empty secret.
         if secrets is None or ANONYMOUS_SECRET in secrets:
             self.forget_all()
             return
