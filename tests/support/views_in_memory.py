@@ -48,7 +48,7 @@ class ClientInMemory:
         """The requests that became ordinary RPCs."""
         self.events: list[ViewEvent] = []
         core = ClientCore.__new__(ClientCore)  # without its sockets
-        self.views = core.views = HealthViews("dc1", self._send, self._fetch, scope)
+        self.views = core.views = HealthViews("dc1", self, self._fetch, scope, hold_s=7)
         core.acl = server.tokens
         resolve = self.publisher.authorizer_of
         metrics = server.metrics
@@ -74,7 +74,10 @@ class ClientInMemory:
         for name, loop in subsystem.loops.items():
             _ = self._scope.supervise(name, loop)
 
-    async def _send(self, method: Any, request: Any, deadline: float) -> Any:
+    async def wait_for_server(self, _deadline: float) -> None:
+        await asyncio.sleep(1)
+
+    async def send(self, method: Any, request: Any, deadline: float) -> Any:
         if self.error is not None:
             raise self.error
         request = decode(encode(request), method.request)
@@ -84,7 +87,7 @@ class ClientInMemory:
             raise DeadlineError("no answer before the deadline")
         if self.loses_response:  # the pool repeats reads
             self.loses_response = False
-            return await self._send(method, request, deadline)
+            return await self.send(method, request, deadline)
         self.events += getattr(response, "events", None) or ()
         return decode(encode(response), method.response)
 

@@ -22,6 +22,7 @@ from proconsul.cluster.copies.exchange import introduce
 from proconsul.cluster.pools import GossipSettings, make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
+from proconsul.cluster.server_backoff import ServerBackoff
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
@@ -98,13 +99,16 @@ class ClientCore:
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.addresses.rpc_bind[0])
-        self.pool = ConnectionPool(
-            dialer, metrics, batches=True, consul_version=self.router.consul_version
-        )
         self._snapshots = SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
         """Gossip has a thread of its own, so that other members get responses even if this agent is busy."""
         self.lan = self._lan_pool(lan)
+        self._backoff = ServerBackoff(
+            identity.datacenter, self.router, dialer, self.lan.member_count
+        )
+        self.pool = ConnectionPool(
+            self._backoff, metrics, batches=True, consul_version=self.router.consul_version
+        )
         self.wan: GossipPool | None = None
         self.federation: Federation | None = None
         self._scope = TaskScope("client")
@@ -113,6 +117,7 @@ class ClientCore:
             config=config,
             router=self.router,
             pool=self.pool,
+            backoff=self._backoff,
             metrics=metrics,
             limit=limit,
             scope=self._scope,
@@ -142,14 +147,15 @@ class ClientCore:
         self.views: HealthViews | None = None
         if config.use_streaming_backend:
             fetch = partial(self._query_servers, methods.HEALTH_SERVICE_NODES)
-            route = ViewRoute(identity.datacenter, self.router, self.pool, leader)
+            route = ViewRoute(identity.datacenter, self.router, self.pool, leader, self._backoff)
             self.views = HealthViews(
                 datacenter=identity.datacenter,
-                send=route.send,
+                route=route,
                 fetch=fetch,
                 scope=self._scope,
                 limits=config.blocking,
                 members=self.lan.member_count,
+                hold_s=config.performance.rpc_hold_timeout_s,
             )
 
     def _lan_pool(self, lan: GossipSettings) -> GossipPool:
@@ -299,11 +305,11 @@ class ClientCore:
                     log.info("adding server: server=%s", member.name)
                     self.router.add_server(AREA_LAN, server)
                     self.pool.moved(server.destination)
-                    self._calls.servers_changed.set()
                 else:
                     log.info("removing server: server=%s", member.name)
                     self.router.remove_server(AREA_LAN, server)
                     self._calls.leader.failed(server)
+                self._backoff.reset(server.node)
         self.on_lan_event(event)
 
     def _leave_replica(self, server: ServerMeta, kind: MemberEventKind) -> None:

@@ -1,7 +1,7 @@
 """Sends the calls of a client agent to the servers of its datacenter.
 
 The router chooses the server. A server that fails goes to the end of the router's list
-(agent/consul/client.go, agent/router/manager.go).
+(agent/consul/client.go, agent/router/manager.go). `cluster.server_backoff` decides when to dial it again.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any, cast
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_backoff import ServerBackoff
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
@@ -30,7 +31,6 @@ from proconsul.rpc.table import Method, QueryT, RequestT, ResponseT, Routing
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
-from proconsul.runtime.time_limit import wait_for_event
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -47,6 +47,7 @@ class ServerCalls:
         config: RuntimeConfig,
         router: Router,
         pool: ConnectionPool,
+        backoff: ServerBackoff,
         metrics: Metrics,
         limit: CallLimit,
         scope: TaskScope,
@@ -59,6 +60,7 @@ class ServerCalls:
         self._has_managed_ca = config.agent_ca.enabled
         self._router = router
         self._pool = pool
+        self._backoff = backoff
         self._scope = scope
         self._metrics = metrics
         self._limit = limit
@@ -67,8 +69,6 @@ class ServerCalls:
         self._failures = LogDeduplicator()
         self._rng = random.SystemRandom()
         self.leader = leader
-        self.servers_changed = asyncio.Event()
-        """Set it when a server appears."""
 
     async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         """Returns the response of a server. Raises `ProconsulError`."""
@@ -120,7 +120,7 @@ class ServerCalls:
         if is_stale and (replica := self._router.read_replica()):
             return replica
         leader = self.leader.choose(now) if for_leader else None
-        return leader or self._router.find_route(self._datacenter)
+        return leader or self._backoff.choose()
 
     def _check_capability(self, method: Method, server: ServerMeta) -> None:
         """Raises `UnknownMethodError` if gossip says that the server lacks the method.
@@ -189,8 +189,8 @@ class ServerCalls:
                 raise failure or errors.NoServersError()
             if blocks:
                 body = encode(with_options(request, min_query_index=0))
-            await self._pause(server is not None)
-            server = self._router.find_route(self._datacenter)
+            await self._pause(server, began + self._hold_s)
+            server = self._backoff.choose()
             finish = None
 
     def failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
@@ -205,11 +205,9 @@ class ServerCalls:
         self._router.failed(server)
         self.leader.failed(server)
 
-    async def _pause(self, had_server: bool) -> None:
-        step = self._hold_s / 16
-        self.servers_changed.clear()
-        pause_s = self._rng.uniform(step / 8, step)
-        if had_server:
-            await asyncio.sleep(pause_s)
-        else:
-            await wait_for_event(self.servers_changed, pause_s)
+    async def _pause(self, failed: ServerMeta | None, deadline: float) -> None:
+        if failed is None or self._backoff.is_paused(failed):
+            await self._backoff.wait_for_server(deadline)
+        else:  # It was reached, but may have no leader.
+            step = self._hold_s / 16
+            await asyncio.sleep(self._rng.uniform(step / 8, step))

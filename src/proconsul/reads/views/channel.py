@@ -17,10 +17,17 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from proconsul.cluster.server_backoff import longest_pause_s
 from proconsul.domain.catalog import subscriptions as s
-from proconsul.domain.errors import NoLeaderError, OverloadedError, UnknownMethodError
+from proconsul.domain.errors import (
+    NoLeaderError,
+    NoServersError,
+    OverloadedError,
+    UnknownMethodError,
+)
 from proconsul.reads.views.view import View, ViewKey
 from proconsul.rpc import methods
+from proconsul.rpc.dialer import HopError
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.backoff import Backoff
@@ -44,11 +51,6 @@ MOVE_S = 0.1
 RETRY_S = 0.5
 REFUSED_S = 5.0
 
-# The pause after a failure doubles up to `BACKOFF_S_MAX`. In a large datacenter, it grows until all clients
-# together open about `OPENS_PER_S` channels a second, so that retries cannot keep a server overloaded.
-BACKOFF_S_MAX = 2.0
-OPENS_PER_S = 200
-
 STABLE_S = 10.0
 """Only a channel that has worked this long resets the backoff, because opening it is the expensive part."""
 
@@ -59,16 +61,22 @@ BUSY_AGE_NS = 30 * 10**9
 """A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
 
 
-class SendToServer(Protocol):
-    """Makes one attempt at the server in use. Raises `ProconsulError`, also at the `deadline`."""
+class ChannelRoute(Protocol):
+    """Connects a channel to the servers. Deadlines are times on the event loop's clock."""
 
-    async def __call__(
+    async def wait_for_server(self, deadline: float, /) -> None:
+        """Returns once a server may be dialled, or at the `deadline`."""
+        ...
+
+    async def send(
         self,
         method: Method[s.ChannelRequest, ResponseT],
         request: s.ChannelRequest,
         deadline: float,
         /,
-    ) -> ResponseT: ...
+    ) -> ResponseT:
+        """Makes one attempt at the server in use. Raises `ProconsulError`, also at the `deadline`."""
+        ...
 
 
 class ViewChannel:
@@ -77,7 +85,7 @@ class ViewChannel:
     def __init__(
         self,
         datacenter: str,
-        send: SendToServer,
+        route: ChannelRoute,
         memory: ByteBudget[View],
         members: Callable[[], int],
         *,
@@ -85,9 +93,10 @@ class ViewChannel:
     ) -> None:
         """`members()` returns the number of agents in the local datacenter."""
         self._members = members
-        self._backoff = Backoff(RETRY_S / 4, BACKOFF_S_MAX, jitter=0.5)
+        self._backoff = Backoff(RETRY_S / 4, longest_pause_s(members()), jitter=0.5)
+        """For servers that were reached, so that new channels cannot keep them overloaded."""
         self._datacenter = datacenter
-        self._send = send
+        self._route = route
         self._memory = memory
         self._clock = asyncio.get_running_loop().time
         self.views: dict[ViewKey, View] = {}
@@ -103,6 +112,8 @@ class ViewChannel:
         """True if the last attempt got an error from a server, so that waiting for the next is useless."""
         self.lacks_leader = False
         """True if that error says only that the servers have no leader."""
+        self.connect_error: ProconsulError | None = None
+        """The error of the last attempt if it reached no server. An ordinary RPC would get the same."""
         self.prefers_leader = False
         """True once a watch with default consistency has used the channel."""
         self.known_leader = False
@@ -170,9 +181,12 @@ class ViewChannel:
             pause_s = MOVE_S
             if error is not None:
                 self._failed(error)
-                pause_s = (REFUSED_S if self.is_refused else RETRY_S) * random.uniform(0.5, 1.5)
-                self._backoff.max_s = max(BACKOFF_S_MAX, self._members() / OPENS_PER_S)
-                await self._backoff.wait()
+                if self.connect_error is not None:
+                    await self._route.wait_for_server(self._clock() + CALL_S)
+                else:
+                    pause_s = (REFUSED_S if self.is_refused else RETRY_S) * random.uniform(0.5, 1.5)
+                    self._backoff.max_s = longest_pause_s(self._members())
+                    await self._backoff.wait()
             await asyncio.sleep(began + pause_s - self._clock())
 
     def _failed(self, error: ProconsulError) -> None:
@@ -180,6 +194,8 @@ class ViewChannel:
         self.failures += 1
         self.is_refused = isinstance(error, RemoteError)
         self.lacks_leader = isinstance(error, NoLeaderError)
+        is_unreachable = isinstance(error, HopError | NoServersError) and not self.is_refused
+        self.connect_error = error if is_unreachable else None
         for view in list(self.views.values()):
             is_shut_out = isinstance(error, OverloadedError) and self.age_ns(view) > BUSY_AGE_NS
             if (
@@ -215,7 +231,7 @@ class ViewChannel:
             sent = self._clock()
             if self._is_remote and not self.prefers_leader and sent > self._read_at + IDLE_AFTER_S:
                 request = replace(request, is_idle=True)
-            response = await self._send(methods.SUBSCRIPTION_POLL, request, sent + timeout_s)
+            response = await self._route.send(methods.SUBSCRIPTION_POLL, request, sent + timeout_s)
             if not response.is_open or not self.views:
                 return
             opened.set()
@@ -231,7 +247,9 @@ class ViewChannel:
                 self._has_unsent.clear()
                 await self._has_unsent.wait()
             request = await run_steps(self._with_changes(empty), internal=True)
-            if not await self._send(methods.SUBSCRIPTION_CHANGE, request, self._clock() + CALL_S):
+            if not await self._route.send(
+                methods.SUBSCRIPTION_CHANGE, request, self._clock() + CALL_S
+            ):
                 return
 
     def _with_changes(self, empty: s.ChannelRequest) -> Steps[s.ChannelRequest]:
@@ -268,6 +286,7 @@ class ViewChannel:
         self._is_idle = response.heartbeat_ns / 1e9 > s.HEARTBEAT_S_MAX
         self.failures = 0
         self.is_refused = False
+        self.connect_error = None
         if self.known_leader and not response.known_leader:
             for view in self._by_id.values():
                 view.wake()

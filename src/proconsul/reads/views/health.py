@@ -1,12 +1,14 @@
 """Serves `Health.ServiceNodes` from materialized views, as Consul's `agent/rpcclient/health` does.
 
 Whenever a view cannot give the response, the request becomes an ordinary RPC. All errors therefore come from
-the servers, and a missing view never looks like a service without instances.
+the servers, and a missing view never looks like a service without instances. Only while no server can be
+reached do watches keep waiting for their views, and then report the channel's error.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Awaitable, Callable
 from contextvars import Context
@@ -18,7 +20,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.subscriptions import VIEWS_MAX
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.reads.views.channel import SendToServer, ViewChannel
+from proconsul.reads.views.channel import ChannelRoute, ViewChannel
 from proconsul.reads.views.view import View, ViewKey, ViewVersion
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import AHEAD_S, wait_s
@@ -67,16 +69,22 @@ class HealthViews:
     def __init__(
         self,
         datacenter: str,
-        send: SendToServer,
+        route: ChannelRoute,
         fetch: Callable[[ServiceSpecificRequest], Awaitable[c.IndexedCheckServiceNodes]],
         scope: TaskScope,
         limits: BlockingLimits = _LIMITS,
         members: Callable[[], int] = lambda: 1,
+        *,
+        hold_s: float,
     ) -> None:
-        """`fetch(request)` makes the ordinary RPC. `members()` counts the agents of the datacenter."""
+        """`fetch(request)` makes the ordinary RPC, which waits up to `hold_s` for a server.
+
+        `members()` counts the agents of the datacenter.
+        """
+        self._hold_s = hold_s
         self._members = members
         self._datacenter = datacenter
-        self._send = send
+        self._route = route
         self._fetch = fetch
         self._scope = scope
         self._limits = limits
@@ -166,17 +174,23 @@ class HealthViews:
         began = clock()
         failures = channel.failures
         seen: list[c.CheckServiceNode] | None = None  # the rows at the caller's index
+        fails_at = math.inf  # if no server can be reached by then
         channel.prefers_leader |= not request.allow_stale
         if request.filter:  # its errors come before the wait
             await self.read(replace(request, min_query_index=0, allow_stale=True))
         while not view.is_refused and not channel.is_refused:
             deadline = began + timeout_s
             failures = min(failures, channel.failures)
+            fails_at = min(fails_at, clock() + self._hold_s) if channel.connect_error else math.inf
             if not view.is_live:
                 seen = view.rows if seen is None and view.index == known else seen
                 if view.rows is None:
                     deadline = min(deadline, began + WATCH_SNAPSHOT_S)
-                if channel.failures >= failures + FAILURES_MAX:
+                if channel.connect_error is not None:
+                    if clock() >= fails_at:
+                        raise channel.connect_error.with_traceback(None)
+                    deadline = min(deadline, fails_at)
+                elif channel.failures >= failures + FAILURES_MAX:
                     break
             elif not request.allow_stale and (
                 not channel.known_leader or (seen is None and view.index > known)
@@ -226,7 +240,7 @@ class HealthViews:
             return None
         channel = ViewChannel(
             datacenter,
-            self._send,
+            self._route,
             self._memory,
             self._members,
             is_remote=datacenter != self._datacenter,

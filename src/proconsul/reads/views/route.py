@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_backoff import ServerBackoff
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.subscriptions import UNSUPPORTED, ChannelEvents, ChannelRequest
@@ -18,15 +19,25 @@ from proconsul.util.errors import ProconsulError
 
 
 class ViewRoute:
-    """`send` is the `SendToServer` of a client agent."""
+    """The `ChannelRoute` of a client agent."""
 
     def __init__(
-        self, datacenter: str, router: Router, pool: ConnectionPool, leader: LeaderRoute
+        self,
+        datacenter: str,
+        router: Router,
+        pool: ConnectionPool,
+        leader: LeaderRoute,
+        backoff: ServerBackoff,
     ) -> None:
         self._datacenter = datacenter
         self._router = router
         self._pool = pool
         self._leader = leader
+        self._backoff = backoff
+
+    async def wait_for_server(self, deadline: float) -> None:
+        """Returns once a server may be dialled, or at the `deadline`."""
+        await self._backoff.wait_for_server(deadline)
 
     async def send(
         self, method: Method[ChannelRequest, ResponseT], request: ChannelRequest, deadline: float
@@ -35,7 +46,7 @@ class ViewRoute:
         is_local = request.datacenter == self._datacenter
         replica = self._router.read_replica()
         leader = self._leader.for_views if is_local and replica is None else None
-        server = replica or leader or self._router.find_route(self._datacenter)
+        server = replica or leader or self._backoff.choose()
         if server is None:
             raise NoServersError
         if not server.has(Capability.VIEWS):

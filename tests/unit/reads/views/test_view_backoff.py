@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -30,7 +31,8 @@ async def pauses_s(members: int, polls: int) -> list[float]:
         await asyncio.sleep(1)
         return ChannelEvents(is_open=True)
 
-    channel = ViewChannel("dc1", send, ByteBudget(1 << 20), lambda: members)
+    route: Any = SimpleNamespace(send=send)
+    channel = ViewChannel("dc1", route, ByteBudget(1 << 20), lambda: members)
     channel.add(ViewKey("web", False, "", ""))
     with suppress(TimeoutError):
         await asyncio.wait_for(channel.run(), 200)
@@ -38,7 +40,7 @@ async def pauses_s(members: int, polls: int) -> list[float]:
 
 
 @pytest.mark.parametrize("polls", [0, 2])
-@pytest.mark.parametrize(("members", "longest_s"), [(10, 2), (5000, 25)])
+@pytest.mark.parametrize(("members", "longest_s"), [(10, 1), (5000, 25)])
 async def test_pauses_grow_with_the_failures_and_the_datacenter(
     members: int, longest_s: float, polls: int
 ) -> None:

@@ -11,17 +11,25 @@ from typing import Any
 import pytest
 
 from proconsul.cluster.router import AREA_LAN, Router
+from proconsul.cluster.server_backoff import ServerBackoff
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.subscriptions import ChannelEvents, ChannelRequest
 from proconsul.reads.leader_route import MEMBERS_MAX, LeaderRoute
 from proconsul.reads.views.route import ViewRoute
 from proconsul.rpc import methods
+from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import DeadlineError
 from proconsul.rpc.routing.cross_dc import CrossDatacenter
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+
+
+def view_route(router: Router, pool: Any, members: int) -> ViewRoute:
+    leader = LeaderRoute("dc1", router, pool, lambda: members)
+    backoff = ServerBackoff("dc1", router, DirectDialer(), lambda: members)
+    return ViewRoute("dc1", router, pool, leader, backoff)
 
 
 async def polled(*, members: int = 3, consul: str = "", silent: str = "") -> list[str]:
@@ -39,7 +47,7 @@ async def polled(*, members: int = 3, consul: str = "", silent: str = "") -> lis
         return encode(ChannelEvents(is_open=True, leader="s2"))
 
     pool: Any = SimpleNamespace(rpc=rpc)
-    route = ViewRoute("dc1", router, pool, LeaderRoute("dc1", router, pool, lambda: members))
+    route = view_route(router, pool, members)
     for _ in range(4):
         with suppress(ProconsulError):
             await route.send(methods.SUBSCRIPTION_POLL, ChannelRequest(datacenter="dc1"), 0)
@@ -93,6 +101,5 @@ async def test_a_server_without_a_leader_is_left_only_for_one_with_a_leader(
         if is_forwarded:
             await CrossDatacenter(peers, Metrics()).send(method, "dc1", request, b"")
         else:
-            leader = LeaderRoute("dc1", router, peers, lambda: 3)
-            await ViewRoute("dc1", router, peers, leader).send(method, request, 0)
+            await view_route(router, peers, 3).send(method, request, 0)
     assert "".join(nodes) == expected
