@@ -1,8 +1,9 @@
 """What one real server needs for 100, 1,000 and 5,000 client agents, which one other process simulates.
 
-    .venv/bin/python -m bench.sizing [--clients 100 1000 5000] [--seconds 60]
+    .venv/bin/python -m bench.sizing [--clients 100 1000 5000] [--seconds 60] [--outage 10]
 
-The server is the leader and has all connections, which is the worst case of a datacenter.
+The server is the leader and has all connections, which is the worst case of a datacenter. To measure another
+checkout, on both sides, set `PYTHONPATH` to its `src`.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ import statistics
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
 import uvloop
 
+import proconsul
 from bench import beside
 from bench.datacenter import secured, write_policy
 from bench.http_session import session
@@ -36,6 +38,8 @@ from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.settings.agent import AgentConfig
 from tests.support.certs import TestAuthority
 
+CHECKOUT = Path(proconsul.__file__).parents[2]
+"""The server runs the same code as the clients in this process."""
 HOST = "127.60.0.1"
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 CHANGES_PER_MINUTE = 0.01
@@ -44,8 +48,9 @@ STARTS_AT_ONCE = 50
 RECOVERY_S_MAX = 300.0
 HEADER = """\
 | Clients | Instances | CPU, % of a core | Memory, MiB | Delay of a change: median, ms | p99, ms \
-| Recovery, s | CPU in recovery, s | Peak memory in recovery, MiB |
-|---:|---:|---:|---:|---:|---:|---:|---:|---:|"""
+| Recovery, s | CPU in recovery, s | Peak memory in recovery, MiB \
+| Dials of each client | Clients' CPU in recovery, s |
+|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|"""
 
 
 async def register_clients(
@@ -106,12 +111,47 @@ async def churn(clients: Sequence[SimulatedClient], seconds: float) -> int:
     return expected
 
 
-async def measure(count: int, seconds: float, directory: Path, process: ExitStack) -> None:
+async def recover(
+    clients: Sequence[SimulatedClient],
+    process: ExitStack,
+    run_server: Callable[[], AbstractContextManager[beside.Running]],
+    outage_s: float,
+) -> None:
+    """Kills the server in `process`, starts it again, and prints the rest of the row.
+
+    The clients keep running. Gossip does not miss the server, so they have to find it by themselves.
+    """
+    dials_before = sum(client.dials for client in clients)
+    process.close()
+    await asyncio.sleep(outage_s)
+    began = time.monotonic()
+    own_cpu_s = time.process_time()
+    server = process.enter_context(run_server())
+    try:
+        while not await asyncio.to_thread(beside.leads, HOST):
+            if time.monotonic() > began + RECOVERY_S_MAX:
+                raise TimeoutError
+            await asyncio.sleep(0.1)
+        for client in clients:  # A restarted server causes a comparison with the catalog.
+            client.sync.server_joined()
+        await until_current(clients, began)
+        recovery = f"{time.monotonic() - began:.0f}"
+    except TimeoutError:
+        recovery = f"more than {time.monotonic() - began:.0f}"
+    dials = sum(client.dials for client in clients) - dials_before
+    row = [server.cpu_s(), server.memory_mib("VmHWM")]
+    row += [dials / len(clients), time.process_time() - own_cpu_s]
+    print(f"| {recovery}", *(f"| {value:,.0f}" for value in row), "|", flush=True)
+
+
+async def measure(
+    count: int, seconds: float, outage_s: float, directory: Path, process: ExitStack
+) -> None:
     """Prints the row for `count` clients. The server runs in `process`."""
     authority = TestAuthority(directory)
     role = {"server": True, "bootstrap": True, "node_name": "server", "data_dir": str(directory),
             **secured(authority.server("server", "dc1"))}  # fmt: skip
-    run_server = partial(beside.agent, beside.ours("ours", beside.ROOT), HOST, role)
+    run_server = partial(beside.agent, beside.ours("ours", CHECKOUT), HOST, role)
     server = process.enter_context(run_server())
     beside.until("the server leads", partial(beside.leads, HOST))
     (directory / "client.json").write_text(json.dumps(secured(authority.client("dc1"))))
@@ -130,21 +170,7 @@ async def measure(count: int, seconds: float, directory: Path, process: ExitStac
         row = [count, count * INSTANCES, 100 * load, server.memory_mib()]
         row += [percentiles[49] * 1e3, percentiles[98] * 1e3]
         print(*(f"| {value:,.0f}" for value in row), end=" ", flush=True)
-        process.close()
-        server = process.enter_context(run_server())
-        # This blocks the clients, so that all of them notice the loss when the server is ready.
-        beside.until("the server leads again", partial(beside.leads, HOST))
-        began = time.monotonic()
-        before_s = server.cpu_s()
-        for client in clients:  # as when gossip reports that the server is back
-            client.sync.server_joined()
-        try:
-            await until_current(clients, began)
-            recovery = f"{time.monotonic() - began:.0f}"
-        except TimeoutError:
-            recovery = f"more than {RECOVERY_S_MAX:.0f}"
-        row = [server.cpu_s() - before_s, server.memory_mib("VmHWM")]
-        print(f"| {recovery}", *(f"| {value:,.0f}" for value in row), "|", flush=True)
+        await recover(clients, process, run_server, outage_s)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 
@@ -154,14 +180,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, nargs="+", default=[100, 1000, 5000])
     parser.add_argument("--seconds", type=float, default=60, help="of the steady load")
+    parser.add_argument("--outage", type=float, default=10, help="seconds without the server")
     options = parser.parse_args()
     allow_open_files(AGENT_FILES)
     logging.disable()
     gc.disable()  # A collection here would pause thousands of clients together, which real ones never do.
-    print(HEADER)
+    print(f"Measuring {CHECKOUT}\n\n{HEADER}")
     for count in options.clients:
         with tempfile.TemporaryDirectory() as directory, ExitStack() as process:
-            uvloop.run(measure(count, options.seconds, Path(directory), process))
+            uvloop.run(measure(count, options.seconds, options.outage, Path(directory), process))
         gc.collect()
 
 

@@ -69,18 +69,17 @@ def _dials(_loop: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
 
 
 class _QueuedDialer(DirectDialer):
+    dials = 0
+
     async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
+        self.dials += 1
         loop = asyncio.get_running_loop()
         timeout_s = deadline - loop.time()
         async with _dials(loop):
             return await super().dial(to, purpose, loop.time() + timeout_s)
 
 
-_SHARED = {
-    "LoopThread": cache(LoopThread),
-    "TlsContexts": cache(TlsContexts),
-    "DirectDialer": _QueuedDialer,
-}
+_SHARED = {"LoopThread": cache(LoopThread), "TlsContexts": cache(TlsContexts)}
 """The parts of a `ClientCore` that one process cannot afford for each client."""
 
 
@@ -98,7 +97,8 @@ class SimulatedClient:
         self._settings = RuntimeConfig(**asdict(own), identity=identity)
         position = Coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
         pool = SimpleNamespace(member_count=lambda: count, coordinate=lambda: position)
-        with patch.multiple("proconsul.agent.client", make_pool=lambda *_, **__: pool, **_SHARED):
+        parts = {"make_pool": lambda *_, **__: pool, "DirectDialer": self._make_dialer, **_SHARED}
+        with patch.multiple("proconsul.agent.client", **parts):
             self._core = ClientCore(
                 self._settings,
                 lan_settings(config),
@@ -115,6 +115,10 @@ class SimulatedClient:
         )  # fmt: skip
         self.services = [f"s{(number + offset) % count}" for offset in range(INSTANCES)]
         self.watched = [f"s{other}" for other in random.sample(range(count), WATCHES)]
+
+    def _make_dialer(self, tls: TlsContexts | None, domain: str, source: str) -> DirectDialer:
+        self._dialer = _QueuedDialer(tls, domain, source)
+        return self._dialer
 
     async def register(self, server: ServerMeta, group: asyncio.TaskGroup) -> None:
         """Starts anti-entropy in `group`, and returns when the catalog has this client's instances."""
@@ -147,6 +151,11 @@ class SimulatedClient:
         """Breaks the connection to the server, and continues as after a restart of that server."""
         self._core.pool.disconnect("dc1")
         self.sync.server_joined()
+
+    @property
+    def dials(self) -> int:
+        """How often the client has tried to connect."""
+        return self._dialer.dials
 
     @property
     def is_connected(self) -> bool:
