@@ -216,9 +216,13 @@ def _check_imports(leader: Leader) -> None:
     assert all(name.isprintable() and len(name) <= r.NAME_CHARS_MAX for name in names)
     indexed = {key.removeprefix("service.") for key in catalog.index if key.startswith("service.")}
     assert indexed == catalog.service_names.keys()
-    addresses = [row.address for row in t.virtual_ips.values()]
+    addresses = [row.address_in(t.virtual_network) for row in t.virtual_ips.values()]
     assert len(set(addresses)) == len(addresses)
-    others = {row.address for (peer, _), row in t.virtual_ips.items() if peer != "east"}
+    others = {
+        row.address_in(t.virtual_network)
+        for (peer, _), row in t.virtual_ips.items()
+        if peer != "east"
+    }
     stored = t.trust_bundles.get("east")
     for row in (row for rows in catalog.services.values() for row in rows.values() if row.kind):
         domain = claimed_domain(row.connect.peer_meta or c.PeerMeta())

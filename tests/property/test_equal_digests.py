@@ -50,7 +50,14 @@ def _derived(fsm: Fsm) -> list[Any]:
     """Returns the data that later commands read, but which the digest leaves out."""
     t = fsm.store.tables
     copies = {key: list(map(_copies, sorted(rows.items()))) for key, rows in t.checks.items()}
-    return [t.gateway_services, t.gateway_names, t.node_spellings, t.check_services, copies]
+    return [
+        t.gateway_services,
+        t.gateway_names,
+        t.node_spellings,
+        t.check_services,
+        t.session_checks,
+        copies,
+    ]
 
 
 def _copies(item: tuple[str, Any]) -> tuple[Any, ...]:

@@ -19,6 +19,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering import service_names as names
 from proconsul.domain.peering import types as p
@@ -168,7 +169,7 @@ class Leader:
     def addresses(self, peer: str = "east") -> dict[str, str]:
         """Returns the virtual IP of each service of a peer."""
         rows = self.store.tables.virtual_ips.items()
-        return {name: row.address for (of, name), row in rows if of == peer}
+        return {name: row.address_in(DEFAULT_NETWORK) for (of, name), row in rows if of == peer}
 
 
 @cache

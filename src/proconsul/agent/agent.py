@@ -187,7 +187,9 @@ class Agent:
             rpc=core.rpc,
             default_intention_policy=core.acl.settings.default_intention_policy,
         )
-        self.certificates = CertificateWatch(self.metrics)
+        self.certificates = CertificateWatch(
+            self.metrics, settings=self.settings.telemetry.certificate
+        )
         self.certificates.uses += core.certificates()
         self._self_checker = SelfChecker(
             identity=identity,

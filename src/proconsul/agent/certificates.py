@@ -23,6 +23,7 @@ from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Remedy, remedy_text
 from proconsul.net.tls_config import TlsContexts
+from proconsul.settings.telemetry import CertificateTelemetry
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 
@@ -36,6 +37,8 @@ WARN_BEFORE = timedelta(days=28)
 WARN_AT_SHARE = 0.4
 """Certificates that live for less than 70 days are warned of when this share of their life is left."""
 WARN_AGAIN_S = 24 * 3600.0
+
+_DEFAULTS = CertificateTelemetry()
 
 AGENT_METRIC = "consul.agent.tls.cert.expiry"
 
@@ -110,13 +113,20 @@ def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
 class CertificateWatch:
     """Looks at the certificates in `uses`, regularly (`run`) or immediately (`look`). `uses` may grow."""
 
-    def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        metrics: Metrics,
+        clock: Callable[[], float] = time.time,
+        settings: CertificateTelemetry = _DEFAULTS,
+    ) -> None:
         """`clock` gives seconds since the Unix epoch."""
         self._metrics = metrics
         self._clock = clock
+        self._settings = settings
         self.uses: list[Use] = []
         self._known: dict[str, Certificate] = {}
-        self._warned: dict[str, float] = {}
+        self._warned: dict[str, tuple[int, float]] = {}
+        """By use: the level and the time of the last line about its end."""
         self._looking = asyncio.Lock()
 
     async def run(self) -> None:
@@ -134,12 +144,12 @@ class CertificateWatch:
         left_s: dict[str, float] = {}
         for use in list(self.uses):
             certificate = await self._certificate(use)
-            if certificate is None:
+            if certificate is None or not self._settings.enabled:
                 continue
             left = certificate.not_after.timestamp() - now
             left_s[use.metric] = min(left, left_s.get(use.metric, left))
-            if certificate.ends_soon(_utc(now)):
-                self._warn(use, certificate, now)
+            if level := self._level(use, certificate, _utc(now)):
+                self._warn(level, use, certificate, now)
         for metric, seconds in left_s.items():
             self._metrics.gauge(metric, seconds)
 
@@ -164,13 +174,26 @@ class CertificateWatch:
         )  # fmt: skip
         return found
 
-    def _warn(self, use: Use, certificate: Certificate, now: float) -> None:
-        if now - self._warned.get(use.name, -WARN_AGAIN_S) < WARN_AGAIN_S:
+    def _level(self, use: Use, certificate: Certificate, now: datetime) -> int:
+        """Returns the level at which the log announces the certificate's end, or 0 if it is too early."""
+        is_excluded = self._settings.exclude_auto_renewable and _renews_itself(use, certificate)
+        limits = _DEFAULTS if is_excluded else self._settings
+        days = (certificate.not_after - now) / timedelta(days=1)
+        if days <= limits.critical_threshold_days:
+            return logging.ERROR
+        warning_days = limits.warning_threshold_days
+        if days <= warning_days or (not warning_days and certificate.ends_soon(now)):
+            return logging.WARNING
+        return logging.INFO if days <= limits.info_threshold_days else 0
+
+    def _warn(self, level: int, use: Use, certificate: Certificate, now: float) -> None:
+        last_level, last_time = self._warned.get(use.name, (0, 0.0))
+        if level <= last_level and now - last_time < WARN_AGAIN_S:
             return
-        self._warned[use.name] = now
+        self._warned[use.name] = level, now
         has_ended = certificate.not_after <= _utc(now)
         log.log(
-            logging.ERROR if has_ended else logging.WARNING,
+            level,
             "certificate %s: use=%s subject=%s valid_until=%s; %s",
             "has expired" if has_ended else "ends soon",
             use.name, certificate.subject, _text(certificate.not_after),
@@ -203,11 +226,21 @@ def _problem(use: Use, certificate: Certificate, now: datetime) -> FindingRow:
     return FindingRow.of(finding)
 
 
-def _remedy(use: Use, certificate: Certificate) -> Remedy:
+def _kind(use: Use, certificate: Certificate) -> str:
     kind = held.AUTO_ENCRYPT if use.is_from_servers() else use.kind
     if kind == held.MESH_INTERMEDIATE and certificate.issuer == certificate.subject:
-        kind = held.MESH_ROOT  # The primary signs with its root.
-    return held.expiry_cause(kind, certificate.issuer).remedy_for()
+        return held.MESH_ROOT  # The primary signs with its root.
+    return kind
+
+
+def _renews_itself(use: Use, certificate: Certificate) -> bool:
+    kind = _kind(use, certificate)
+    is_managed = kind != held.AGENT_CA and held.MANAGED_CA_NAME in certificate.issuer
+    return is_managed or kind in (held.AUTO_ENCRYPT, held.MESH_INTERMEDIATE)
+
+
+def _remedy(use: Use, certificate: Certificate) -> Remedy:
+    return held.expiry_cause(_kind(use, certificate), certificate.issuer).remedy_for()
 
 
 def _utc(seconds: float) -> datetime:

@@ -92,7 +92,7 @@ FIELDS: dict[type, str] = {
     acl.ACLBindingRuleDeleteRequest: "id=binding_rule_id",
     acl.ACLLoginRequest: "auth.auth_method",
     acl.ACLLogoutRequest: "",
-    rows.ACLToken: f"description local type auth_method {_LINKS}",
+    rows.ACLToken: f"name description local type auth_method {_LINKS}",
     rows.ACLPolicy: "id name",
     rows.ACLRole: f"id name {_LINKS.replace(' roles', '')}",
     rows.ACLBindingRule: "id auth_method bind_type bind_name",

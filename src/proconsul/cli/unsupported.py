@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from proconsul.cli.command import err, out
-from proconsul.util.unsupported import NAMESPACES, PARTITIONS, RESOURCE_API, enterprise
+from proconsul.util.unsupported import (
+    FEATURE_GATES,
+    NAMESPACES,
+    PARTITIONS,
+    RESOURCE_API,
+    enterprise,
+)
 
 _REASONS = {
     "resource": RESOURCE_API,
@@ -11,6 +17,7 @@ _REASONS = {
     "partition": PARTITIONS,
     "license": enterprise("Licenses"),
     "operator area": enterprise("Network areas"),
+    "operator feature": FEATURE_GATES,
     "operator utilization": enterprise("Utilization reports"),
     "snapshot agent": (
         "No snapshot agent is needed, because the servers take scheduled snapshots themselves. Add "
@@ -19,7 +26,13 @@ _REASONS = {
         "docs/how-to/snapshots.md has the settings for S3."
     ),
 }
-_LISTS = ("namespace list ", "partition list ", "operator area list ", "resource list ")
+_LISTS = (
+    "namespace list ",
+    "partition list ",
+    "operator area list ",
+    "operator feature list ",
+    "resource list ",
+)
 
 
 def run_unsupported(args: list[str]) -> int | None:

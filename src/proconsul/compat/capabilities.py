@@ -103,6 +103,12 @@ class Capability(Flag):
     """Stores `shared-keys` entries, and keeps the copies of their keys read-only (ADR 86)."""
     DECLARATIONS = 1 << 45
     """Remembers the services of machines, and serves invitations that name a predecessor (ADR 87)."""
+    SESSION_CHECKS = 1 << 51
+    """Stores checks of the type `session`, and sets their status when a session begins or ends."""
+    TOKEN_NAMES = 1 << 52
+    """Stores the `Name` of tokens, and the `TokenNameFormat` of auth methods."""
+    VIRTUAL_IP_RANGE = 1 << 53
+    """Allocates virtual IPs in another range than 240.0.0.0/4 (ADR 26)."""
 
     @property
     def names(self) -> list[str]:

@@ -26,6 +26,7 @@ from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.kv.sharing import SHARED_PREFIXES
 from proconsul.domain.kv.txn import TxnRequest
 from proconsul.domain.mesh.intentions.types import DELETE, IntentionRequest
+from proconsul.domain.mesh.virtual_ips import VIRTUAL_RANGE
 from proconsul.domain.system_metadata import (
     ONLY_LISTED_KEYS,
     SystemMetadataEntry,
@@ -77,6 +78,8 @@ def guarded_requirements(value: Any) -> list[Requirement]:
         return [Requirement("the tombstones of pruned machines", Capability.PRUNING)]
     if isinstance(row, SystemMetadataEntry) and row.key.startswith(SHARED_PREFIXES.key()):
         return [Requirement("shared keys", Capability.SHARED_KEYS)]
+    if isinstance(row, SystemMetadataEntry) and row.key == VIRTUAL_RANGE.key():
+        return [Requirement("the range of virtual IPs", Capability.VIRTUAL_IP_RANGE)]
     if isinstance(row, SystemMetadataEntry) and row.key == ROLES.key() and row.value:
         value = ROLES.decode(row.value)
     if isinstance(value, Roles):  # an older server may drop a topology without relays

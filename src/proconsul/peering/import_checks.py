@@ -18,7 +18,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.validate import check_node_meta, check_service_meta, is_uuid
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.virtual_ips import VIRTUAL_NETWORK
+from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK
 from proconsul.domain.peering import resources as r
 from proconsul.domain.peering.instances import shared_instance
 from proconsul.domain.peering.protobuf import from_message
@@ -55,6 +55,8 @@ class Sender(NamedTuple):
     own_domain: str
     allows_loopback: bool
     """True if we run on a loopback address ourselves, as in tests."""
+    virtual_network: ipaddress.IPv4Network = DEFAULT_NETWORK
+    """The range of our virtual IPs."""
 
 
 def shown(text: str) -> str:
@@ -175,7 +177,7 @@ def _check_address(host: str, port: int, sender: Sender) -> None:
         address = getattr(address, "ipv4_mapped", None) or address
         is_loopback = address.is_loopback
         is_special = address.is_unspecified or address.is_link_local or address.is_multicast
-        is_valid = not is_special and address not in VIRTUAL_NETWORK
+        is_valid = not is_special and address not in sender.virtual_network
     else:
         is_loopback = host.lower().removesuffix(".").rpartition(".")[2] == "localhost"
         is_valid = _HOST_NAME.fullmatch(host) is not None

@@ -119,7 +119,7 @@ class ImportLog:
         for node, service_id in list(catalog.connect_names.get(key, ())):
             sidecar = catalog.services[node][service_id]
             tag = (sidecar.tagged_addresses or {}).get(v.TAG)
-            if row is None or tag is None or tag.address != row.address:
+            if row is None or tag is None or tag.address != row.address_in(t.virtual_network):
                 op = TxnServiceOp("set", catalog.nodes[node].node, shared_service(sidecar))
                 yield [TxnOp(service=op)]
         is_used = key in catalog.connect_names or key in catalog.service_names
@@ -146,6 +146,7 @@ def _allocation_delay_s(t: Tables) -> float:
     """
     counter = t.free_virtual_ips.get(True)
     taken = v.offset_of(counter.raw_ip) if counter else 0
-    if taken > v.VIRTUAL_NETWORK.num_addresses // 2:
+    is_crowded = len(t.virtual_ips) >= t.virtual_network.num_addresses // 2
+    if is_crowded or taken > v.DEFAULT_NETWORK.num_addresses // 2:
         raise DomainError("no virtual IP is left for imported services")
     return min(1.0, max(taken - len(t.virtual_ips), 0) / 65536)

@@ -86,6 +86,7 @@ class Importer:
             bundle.trust_domain if bundle else "",
             self._store.connect.trust_domain,
             ip_address(self._context.config.addresses.rpc_advertise[0]).is_loopback,
+            self._store.tables.virtual_network,
         )
 
     async def _import_service(self, name: str, payload: bytes) -> None:

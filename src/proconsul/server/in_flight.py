@@ -145,6 +145,8 @@ def rows_of(
         return frozenset(_deregistered(request, authorizing=authorizing))
     if type_ is MessageType.TXN:
         return frozenset(_transacted(request, store, authorizing=authorizing))
+    if type_ is MessageType.SESSION and authorizing:
+        return frozenset((("session name", go_lower(request.session.node), request.session.name),))
     if type_ is MessageType.SYSTEM_METADATA and request.entry is not None:
         return frozenset((("metadata", request.entry.key),))
     if type_ is MessageType.CONNECT_CA and request.provider_state is not None:
@@ -218,6 +220,8 @@ def _checks(node: str, checks: Sequence[HealthCheck], *, authorizing: bool) -> l
     if authorizing:
         service_ids = {check.service_id for check in checks}
         rows += [("service", node, go_lower(each)) for each in service_ids if each]
+    else:
+        rows += [("session name", node, each.session_name) for each in checks if each.session_name]
     return rows
 
 

@@ -1,6 +1,7 @@
 """The settings of health checks and of the service mesh."""
 
 from collections.abc import Mapping
+from ipaddress import IPv4Network
 from typing import Annotated, Any
 
 from proconsul.settings.declare import Block, Setting, SettingGroup, derived
@@ -23,6 +24,20 @@ _CA_KEYS = {
 
 def _go_names(_key: str, config: Mapping[str, Any]) -> dict[str, Any]:
     return {k if k[:1].isupper() else _CA_KEYS.get(k) or go_name(k): v for k, v in config.items()}
+
+
+def _virtual_range(key: str, cidr: str) -> str:
+    if not cidr:
+        return cidr
+    remedy = 'Choose unused addresses with a prefix from /4 to /29, such as "198.18.0.0/15"'
+    try:
+        network = IPv4Network(cidr, strict=False)
+    except ValueError:
+        raise InvalidValueError(f"{key} is no IPv4 range: {cidr}", remedy) from None
+    special = map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4"))
+    if not 4 <= network.prefixlen <= 29 or any(map(network.overlaps, special)):
+        raise InvalidValueError(f"{key} cannot be {cidr}", remedy)
+    return str(network)
 
 
 def _provider(key: str, name: str) -> str:
@@ -82,6 +97,11 @@ class Connect(SettingGroup, frozen=True):
         bool, Setting(debug="ConnectMeshGatewayWANFederationEnabled")
     ] = False
     """Sends gossip and RPC for other datacenters through mesh gateways. It needs TLS."""
+    virtual_ip_cidr_v4: Annotated[
+        str, Setting(rule=_virtual_range, debug="ConnectVirtualIPCIDRv4")
+    ] = ""
+    """On servers: the [range of virtual IPs](../how-to/transparent-proxy.md#another-range). Default: the
+    range in use, at first `"240.0.0.0/4"`."""
     ca_provider: Annotated[str, Setting(rule=_provider)] = ""
     """`consul` for the built-in CA, or [`vault`](../how-to/vault.md). Default: the built-in CA."""
     ca_config: Annotated[Mapping[str, Any], Setting(rule=_go_names, debug="", secret=True)] = {}

@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from proconsul.settings.declare import Block, Setting, SettingGroup, derived
-from proconsul.settings.rules import InvalidValueError
+from proconsul.settings.rules import NOT_NEGATIVE, InvalidValueError
 
 _LEVELS = ["TRACE", "DEBUG", "INFO", "WARN", "ERR", "ERROR"]
 
@@ -13,6 +13,21 @@ def _level(_key: str, name: str) -> str:
         message = f"Invalid log level: {level}. Valid log levels are: {_LEVELS}"
         raise InvalidValueError(message, "Use INFO")
     return level
+
+
+class CertificateTelemetry(SettingGroup, frozen=True):
+    block = Block("telemetry.certificate.{}", debug="Telemetry.Certificate{}")
+
+    enabled: bool = True
+    """Measures and logs when the certificates of the agent and of the CAs expire. `status` always says so."""
+    critical_threshold_days: Annotated[int, Setting(rule=NOT_NEGATIVE)] = 0
+    """Logs a daily error from this many days before an expiry. Default: once it has expired."""
+    warning_threshold_days: Annotated[int, Setting(rule=NOT_NEGATIVE)] = 0
+    """The same for a warning. Default: 28 days, or 40 % of the certificate's life if that is shorter."""
+    info_threshold_days: Annotated[int, Setting(rule=NOT_NEGATIVE)] = 0
+    """The same for a line at the level `info`. Default: none."""
+    exclude_auto_renewable: bool = False
+    """Keeps the default thresholds for certificates that renew themselves, and so rarely reach them."""
 
 
 class Telemetry(SettingGroup, frozen=True):
@@ -40,6 +55,7 @@ class Telemetry(SettingGroup, frozen=True):
     """`host:port` of a DogStatsD server, which gets labels as tags."""
     dogstatsd_tags: tuple[str, ...] = ()
     """Tags for all metrics that it gets, as `name:value`."""
+    certificate: CertificateTelemetry = CertificateTelemetry()
 
 
 class Logging(SettingGroup, frozen=True):

@@ -194,9 +194,11 @@ def _change_key(tx: Transaction, request: KVSRequest) -> bool | None:
 def _session(tx: Transaction, request: SessionRequest) -> str | None:
     match request.op:
         case session_domain.SESSION_CREATE:
-            return sessions.create(tx, request.session)
+            session_id = sessions.create(tx, request.session)
+            checks.pass_session_checks(tx, request.session)
+            return session_id
         case session_domain.SESSION_DESTROY:
-            sessions.destroy(tx, [request.session.id])
+            checks.fail_session_checks(tx, sessions.destroy(tx, [request.session.id]))
             return None
         case _:
             raise StateError(f"Invalid Session operation '{request.op}'")
@@ -225,7 +227,11 @@ def _ca_leaf(tx: Transaction, request: CALeafRequest) -> int:
 
 def _system_metadata(tx: Transaction, request: SystemMetadataRequest) -> object:
     rules = tx.t.rules
+    network = tx.t.virtual_network
     result = system_metadata.apply(tx, request)
+    if tx.t.virtual_network != network:
+        virtual_ips.move_to_range(tx)
+        services.retag_all(tx)
     if rules is RULES_1_8 and tx.t.rules is not rules:
         connect.adopt_current_rules(tx)
         gateways.mark_destinations(tx)

@@ -53,7 +53,7 @@ from proconsul.util.steps import Steps, run_to_completion
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
 _PROXY_DEFAULTS = ("proxy-defaults", "global")
-_DROPPED = re.compile(rb"SessionName|DestinationPort")
+_DROPPED = re.compile(rb"DestinationPort")
 """Fields of missing features that the catalog does not keep. The search saves decoding most records twice."""
 _PLAIN_BIND_TYPES = frozenset({"service", "node", "role"})
 

@@ -23,7 +23,10 @@ from proconsul.util.gocase import go_lower
 
 
 def create(tx: Transaction, session: Session) -> str:
-    """Insert a session and return its ID. Raises `StateError` if a check is not healthy."""
+    """Insert a session and return its ID. Raises `StateError` if a check is not healthy.
+
+    A check of the type `session` may be critical, because it passes only once its session exists.
+    """
     if not session.id:
         raise StateError(MISSING_SESSION_ID)
     behavior = session.behavior or BEHAVIOR_RELEASE
@@ -37,7 +40,7 @@ def create(tx: Transaction, session: Session) -> str:
         check = checks.get(go_lower(check_id))
         if check is None:
             raise StateError(f"Missing check '{check_id}' registration")
-        if check.status == CRITICAL:
+        if check.status == CRITICAL and not check.session_name:
             raise StateError(f"Check '{check_id}' is in {check.status} state")
     insert(tx, replace(session, behavior=behavior, create_index=tx.index, modify_index=tx.index))
     tx.bump(SESSIONS)
@@ -68,8 +71,12 @@ def _remove(tx: Transaction, session: Session) -> None:
     tx.touch(SESSIONS, ("session", key), ("node-sessions", node))
 
 
-def destroy(tx: Transaction, session_ids: Iterable[str]) -> None:
-    """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
+def destroy(tx: Transaction, session_ids: Iterable[str]) -> list[Session]:
+    """Removes sessions with their prepared queries, and releases or deletes the keys that they locked.
+
+    Returns the removed sessions, which the caller must pass to `checks.fail_session_checks`.
+    """
+    ended = []
     for session_id in [session_key(tx.t, given) for given in session_ids]:
         session = tx.t.sessions.get(session_id)
         if session is None:
@@ -81,6 +88,8 @@ def destroy(tx: Transaction, session_ids: Iterable[str]) -> None:
         for key in _queries_of(tx, session_id):
             QUERIES.delete(tx, key)
         tx.bump(SESSIONS)
+        ended.append(session)
+    return ended
 
 
 def _queries_of(tx: Transaction, session_id: str) -> list[str]:
@@ -92,23 +101,24 @@ def _queries_of(tx: Transaction, session_id: str) -> list[str]:
     return tx.queries_by_session.get(session_id, [])
 
 
-def delete_alone(tx: Transaction, session_id: str) -> None:
-    """Remove a session and leave the keys that it locked as they are: what transactions do."""
+def delete_alone(tx: Transaction, session_id: str) -> Session:
+    """Removes and returns a session, and leaves the keys that it locked as they are, as transactions do."""
     session = tx.t.sessions.get(session_key(tx.t, session_id))
     if session is None:
         raise StateError("failed to delete session: failed deleting session: not found")
     _remove(tx, session)
     tx.bump(SESSIONS)
+    return session
 
 
 def delete_of_node(tx: Transaction, node: str) -> None:
-    """Remove the sessions of a node (lower case)."""
+    """Remove the sessions of a node (lower case), whose checks must be gone."""
     destroy(tx, tx.t.node_sessions.get(node, ()))
 
 
-def delete_of_check(tx: Transaction, node: str, check_id: str) -> None:
-    """Remove the sessions of a node (lower case) that depend on a check."""
-    destroy(tx, tx.t.check_sessions.get((node, go_lower(check_id)), ()))
+def delete_of_check(tx: Transaction, node: str, check_id: str) -> list[Session]:
+    """Removes and returns the sessions of a node (lower case) that depend on a check."""
+    return destroy(tx, tx.t.check_sessions.get((node, go_lower(check_id)), ()))
 
 
 class SessionQueries:

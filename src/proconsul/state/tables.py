@@ -7,6 +7,7 @@ case, as Consul's memdb indexes are.
 from __future__ import annotations
 
 from functools import partial
+from ipaddress import IPv4Network
 from operator import attrgetter
 from typing import Any
 
@@ -23,7 +24,13 @@ from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderStat
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY, Intention, Ranked
-from proconsul.domain.mesh.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
+from proconsul.domain.mesh.virtual_ips import (
+    ENABLED,
+    VIRTUAL_RANGE,
+    FreeVirtualIP,
+    ServiceVirtualIP,
+    network_in_record,
+)
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.domain.peering.types import Peering, Secrets, TrustBundle
 from proconsul.domain.system_metadata import SystemMetadataEntry
@@ -136,6 +143,8 @@ class Tables:
         """By node, in lower case, and ID."""
         self.check_sessions: dict[InstanceKey, dict[str, None]] = {}
         """By node and check: the IDs of the sessions that end when it fails."""
+        self.session_checks: dict[tuple[str, str], dict[str, None]] = {}
+        """By node and the exact name of a session: the IDs of the checks that it sets, in lower case."""
         self.federation_states: dict[str, FederationState] = {}
         self.ca_roots: dict[str, CARoot] = {}
         self.ca_config: dict[str, CAConfiguration] = {}
@@ -198,6 +207,12 @@ class Tables:
         """Returns True if the system metadata has a value for this key."""
         row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(key)
         return row is not None and bool(row.value)
+
+    @property
+    def virtual_network(self) -> IPv4Network:
+        """The range of virtual IPs. Only the local tables have it, but it also covers imported services."""
+        row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(VIRTUAL_RANGE.key())
+        return network_in_record(row.value if row else "")
 
     @property
     def rules(self) -> RuleSet:

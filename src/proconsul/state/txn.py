@@ -101,7 +101,7 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
     if op.session is not None:
         if op.session.verb != "delete":
             raise StateError(f'failed to delete session: unknown Session verb "{op.session.verb}"')
-        sessions.delete_alone(tx, op.session.session.id)
+        checks.fail_session_checks(tx, [sessions.delete_alone(tx, op.session.session.id)])
         return []
     raise StateError("no operation specified")
 

@@ -6,6 +6,8 @@ same commands as Consul does (ADR 26). A restore allocates nothing.
 
 from __future__ import annotations
 
+from ipaddress import IPv4Network, ip_address
+
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import NodeService, ServiceAddress, ServiceName, mesh_name
@@ -16,7 +18,9 @@ from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import VIRTUAL_IPS, Tables, entry_key
 from proconsul.state.transaction import Transaction
+from proconsul.util.address import is_ip
 from proconsul.util.gocase import go_lower
+from proconsul.util.refusal import Refusal
 
 _KINDS = (
     c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER, c.SERVICE_ROUTER, c.SERVICE_INTENTIONS,
@@ -42,7 +46,7 @@ def allocate(tx: Transaction, service: str, peer: str = "") -> str:
             modify_index=tx.index,
         )
         _put(tx, row)
-    return row.address
+    return row.address_in(tx.t.virtual_network)
 
 
 def _take_free(tx: Transaction) -> v.FreeVirtualIP:
@@ -50,11 +54,65 @@ def _take_free(tx: Transaction) -> v.FreeVirtualIP:
     if (released := free.get(False)) is not None:
         tx.remove(free, False)
         return released
-    offset = v.offset_of(free.get(True, v.FreeVirtualIP()).raw_ip) + 1
-    if offset >= v.VIRTUAL_NETWORK.num_addresses - 2:
+    count = v.offset_of(free.get(True, v.FreeVirtualIP()).raw_ip) + 1
+    offset = count
+    # Released offsets are forgotten, so a small range would run out. The counter then goes round again.
+    if count > (usable := _usable(tx.t.virtual_network)):
+        used = {v.offset_of(row.raw_ip) for row in tx.t.virtual_ips.values()}
+        if len(used) >= usable:
+            raise StateError(
+                f"all virtual IPs in {tx.t.virtual_network} are in use:"
+                " set a larger connect.virtual_ip_cidr_v4 on the servers"
+            )
+        while (offset := (count - 1) % usable + 1) in used:
+            count += 1
+    if count >= v.DEFAULT_NETWORK.num_addresses - 2:
         raise StateError("cannot allocate any more unique service virtual IPs")
-    tx.put(free, True, v.FreeVirtualIP(v.raw_offset(offset), is_counter=True))
-    return free[True]
+    tx.put(free, True, v.FreeVirtualIP(v.raw_offset(count), is_counter=True))
+    return v.FreeVirtualIP(v.raw_offset(offset))
+
+
+def _usable(network: IPv4Network) -> int:
+    """Returns the highest offset. The first and the last address of a range are left out."""
+    return network.num_addresses - 2
+
+
+def range_refusal(t: Tables, network: IPv4Network) -> Refusal | None:
+    """Returns why the allocated addresses cannot move to the same offsets in this range, or None."""
+    for _, row in sorted(t.virtual_ips.items()):
+        if (offset := v.offset_of(row.raw_ip)) > _usable(network):
+            return Refusal(f"{row.name} has the address number {offset}: choose a larger range")
+        for address in row.manual_ips or ():
+            if is_ip(address) and ip_address(address) in network:
+                return Refusal(
+                    f"it contains {address}, a manual address of {row.name}: remove that"
+                )
+    return None
+
+
+def move_to_range(tx: Transaction) -> None:
+    """Completes a change of `Tables.virtual_network`, except for the catalog. Raises `StateError`."""
+    if refusal := range_refusal(tx.t, tx.t.virtual_network):
+        raise StateError(refusal.reason)
+    if False in tx.t.free_virtual_ips:  # it may be outside the range
+        tx.remove(tx.t.free_virtual_ips, False)
+    tx.raise_to(VIRTUAL_IPS, tx.index)
+    for row in tx.t.virtual_ips.values():
+        _changed(tx, row, tx.index)
+
+
+def with_moved_tags(t: Tables, service: NodeService) -> NodeService:
+    """Returns an instance whose virtual IPs are in the present range. It loses those that were released."""
+    tagged = dict(service.tagged_addresses or {})
+    for tag, to in list(tagged.items()):
+        prefix, _, name = tag.partition(":")
+        if prefix != v.TAG:
+            continue
+        if row := find(t, name or mesh_name(service), service.peer_name or ""):
+            tagged[tag] = replace(to, address=row.address_in(t.virtual_network))
+        else:
+            del tagged[tag]
+    return replace(service, tagged_addresses=tagged) if service.tagged_addresses else service
 
 
 def release(

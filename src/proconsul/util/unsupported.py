@@ -26,7 +26,9 @@ LOGINS = "Logins with AWS or in a browser are not supported: use an auth method 
 CA_PROVIDER = (
     "This CA is not supported: change to the built-in one, or to Vault with a supported login"
 )
-TOKEN_NAMES = "Names of tokens are not supported: use their Description"
+FEATURE_GATES = (
+    "There are no feature gates, because Consul's experimental features are not supported"
+)
 TEMPLATES = "Expressions in query templates are not supported: use variables and Template.Regexp"
 JWT_SETTINGS = "Some settings of JWT providers are not supported: change them"
 PROXY_TLS_MODE = "MutualTLSMode in a registration is not supported: set it in service-defaults"
@@ -57,9 +59,7 @@ _FIELDS = {
     "ratelimits": enterprise("Rate limits of services"),
     "prioritizebylocality": enterprise("Priorities by locality"),
     "failoverpolicy": enterprise("Failover policies"),
-    "sessionname": "Checks of the type session are not supported: use a TTL check",
     "peername": "Only a cluster peering writes the rows of a peer: omit PeerName",
-    "tokennameformat": TOKEN_NAMES,
     "destinationport": enterprise("Named ports in the mesh"),
 }
 """Fields of any struct, in lower case and without underscores."""

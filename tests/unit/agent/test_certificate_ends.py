@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent.certificates import AGENT_METRIC, CertificateWatch, Use
+from proconsul.settings.telemetry import CertificateTelemetry
 from proconsul.telemetry.metrics import Metrics
 from tests.support.certs import TestAuthority
 
@@ -52,3 +53,38 @@ async def test_a_certificate_is_reported_from_its_renewal_to_its_expiry(
     (line,) = await logged(now)
     assert "subject=CN=second" in line
     assert not watch.report()[0].ends_soon
+
+
+@pytest.mark.parametrize(
+    ("settings", "renews_itself", "levels"),
+    [
+        ({}, False, ["", "INFO", "WARNING", "ERROR", "ERROR"]),
+        ({}, True, ["", "INFO", "WARNING", "ERROR", "ERROR"]),
+        ({"exclude_auto_renewable": True}, False, ["", "INFO", "WARNING", "ERROR", "ERROR"]),
+        ({"exclude_auto_renewable": True}, True, ["", "", "", "", "ERROR"]),
+        ({"enabled": False}, False, ["", "", "", "", ""]),
+    ],
+)
+async def test_the_configured_thresholds_choose_the_level(
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    settings: dict[str, bool],
+    renews_itself: bool,
+    levels: list[str],
+) -> None:
+    caplog.set_level(logging.INFO)
+    pem = Path(TestAuthority(tmp_path).issue("n", ["n"]).certificate).read_text()
+    end = time.time() + 24 * HOUR_S
+    thresholds = CertificateTelemetry(
+        critical_threshold_days=7, warning_threshold_days=30, info_threshold_days=90, **settings
+    )
+    metrics = Metrics()
+    times = (end - days * 24 * HOUR_S for days in (91, 89, 7.1, 6.9, -1))
+    watch = CertificateWatch(metrics, times.__next__, thresholds)
+    watch.uses.append(Use("agent TLS", AGENT_METRIC, "server", lambda: pem, lambda: renews_itself))
+    for level in levels:
+        caplog.clear()
+        await watch.look()
+        logged = [record.levelname for record in caplog.records if "in use" not in record.message]
+        assert "".join(logged) == level
+    assert ("cert_expiry" in metrics.prometheus()) == thresholds.enabled

@@ -44,10 +44,14 @@ def test_settings_for_the_internals_of_consul_cause_only_a_warning(text: str) ->
     assert warning.startswith(f"These settings have no effect: {text.split(maxsplit=1)[0]}")
 
 
-def test_another_range_of_virtual_ips_is_refused() -> None:
+@pytest.mark.parametrize(
+    "cidr",
+    ["10.0.0.0/30", "128.0.0.0/3", "126.0.0.0/7", "0.1.0.0/16", "230.0.0.0/8", "fd00::/64", "x"],
+)
+def test_a_range_that_cannot_hold_virtual_ips_is_refused(cidr: str) -> None:
     """Consul #23085"""
-    with pytest.raises(SettingError, match="virtual_ip_cidr_v4 is not supported"):
-        agent('connect { virtual_ip_cidr_v4 = "10.0.0.0/8" }')
+    with pytest.raises(SettingError, match="virtual_ip_cidr_v4"):
+        agent(f'connect {{ virtual_ip_cidr_v4 = "{cidr}" }}')
 
 
 def test_http_config_sets_the_limits_of_the_http_server() -> None:

@@ -148,7 +148,9 @@ async def test_a_dataplane_calls_a_service_as_soon_as_it_is_imported(mode: str) 
         assert served
         import_db(mesh)
         await settle()
-        address = mesh.store.tables.virtual_ips["east", "db"].address
+        address = mesh.store.tables.virtual_ips["east", "db"].address_in(
+            mesh.store.tables.virtual_network
+        )
     limits = decoded(served["web"], Cluster)[EAST_DB].circuit_breakers.thresholds[0]
     assert (addresses(served["web"], EAST_DB), limits.max_connections.value) == (
         ["198.51.100.1:8443"],

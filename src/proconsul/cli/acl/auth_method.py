@@ -24,8 +24,8 @@ _KUBERNETES = {
     "kubernetes-service-account-jwt": "ServiceAccountJWT",
 }
 _METHOD_FIELDS = (
-    "MaxTokenTTL", "Name", "Type", "DisplayName", "Description", "TokenLocality", "Config!",
-    "CreateIndex", "ModifyIndex", "Namespace",
+    "MaxTokenTTL", "Name", "Type", "DisplayName", "Description", "TokenLocality", "TokenNameFormat",
+    "Config!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
 _NAME = string_flag("name", "The name of the auth method.")
 _SHOWN = (s.meta_flag("auth method"), FORMAT_FLAG, *NAMESPACED_FLAGS)
@@ -41,6 +41,7 @@ _CONTENT = (
         value_name="duration",
     ),
     string_flag("token-locality", "Where its tokens are valid {local|global}"),
+    string_flag("token-name-format", "The name of its tokens, with variables as in ${value.team}"),
     string_flag("config", "The configuration as JSON, @ and a file, or - for standard input"),
     string_flag("kubernetes-host", "The address of the Kubernetes API server"),
     string_flag("kubernetes-ca-cert", "The CA of the API server as PEM, or @ and a file"),
@@ -60,6 +61,8 @@ def _pretty_method(method: ACLAuthMethod, *, meta: bool) -> str:
         text += f"MaxTokenTTL:   {method.max_token_ttl}\n"
     if method.token_locality:
         text += f"TokenLocality: {method.token_locality}\n"
+    if method.token_name_format:
+        text += f"TokenNameFormat: {method.token_name_format}\n"
     if meta:
         text += formats.index_lines(method, 15)
     return f"{text}Config:\n{json.dumps(method.raw.get('Config'), indent=2, sort_keys=True)}"
@@ -128,6 +131,7 @@ def _write(parsed: Parsed, base: ACLAuthMethod, failure: str) -> None:
         description=parsed.given.get("description"),
         max_token_ttl=parsed.given.get("max-token-ttl"),
         token_locality=parsed.given.get("token-locality"),
+        token_name_format=parsed.given.get("token-name-format"),
         config=_config(parsed, base),
         body=base,
     )

@@ -24,12 +24,12 @@ from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (
-    "CreateIndex", "ModifyIndex", "AccessorID", "SecretID", "Description", "Policies", "Roles",
+    "CreateIndex", "ModifyIndex", "Name", "AccessorID", "SecretID", "Description", "Policies", "Roles",
     "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "Local", "AuthMethod", "ExpirationTTL",
     "ExpirationTime", "CreateTime", "Hash", "Rules", "Namespace",
 )  # fmt: skip
 _STUB_FIELDS = (
-    "CreateIndex", "ModifyIndex", "AccessorID", "SecretID", "Description", "Policies", "Roles",
+    "CreateIndex", "ModifyIndex", "Name", "AccessorID", "SecretID", "Description", "Policies", "Roles",
     "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "Local", "AuthMethod", "ExpirationTime",
     "CreateTime", "Hash!", "Legacy", "Namespace",
 )  # fmt: skip
@@ -47,6 +47,7 @@ _ID = (
     string_flag("id", "The old name of -accessor-id"),
 )
 _DESCRIPTION = string_flag("description", "A description of the token")
+_NAME = string_flag("name", "A name for people")
 _SHOWN = (FORMAT_FLAG, *NAMESPACED_FLAGS)
 _META = s.meta_flag("token")
 
@@ -62,6 +63,8 @@ def _head(token: formats.AnyToken) -> str:
         text += f"SecretID:         {token.secret_id}\n"
     if namespace := formats.namespace_of(token):
         text += f"Namespace:        {namespace}\n"
+    if token.name:
+        text += f"Name:             {token.name}\n"
     text += f"Description:      {token.description}\n"
     text += f"Local:            {str(token.local).lower()}\n"
     if token.auth_method:
@@ -101,6 +104,7 @@ def _show(parsed: Parsed, token: ACLToken | BootstrapToken) -> None:
         default=0,
         value_name="duration",
     ),
+    _NAME,
     _DESCRIPTION,
     _META,
     *templated_policy.flags(),
@@ -137,6 +141,7 @@ def create(parsed: Parsed) -> None:
     )
     templated_policy.attach(token, templated)
     call = calls.acl.create_token(
+        name=parsed["name"] or None,
         accessor_id=parsed["accessor"] or None,
         secret_id=parsed["secret"] or None,
         expiration_ttl=parsed["expires-ttl"] if parsed["expires-ttl"] > 0 else None,
@@ -224,6 +229,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
 
 @command(
     *_ID,
+    _NAME,
     _DESCRIPTION,
     *(
         strings_flag(f"append-{flag}", f"Like -{flag}, but keeps the present ones")
@@ -274,7 +280,7 @@ def update(parsed: Parsed) -> None:
     token.policies = s.merged_links(kept.policies, s.links(client, parsed, "policy"))
     token.roles = s.merged_links(kept.roles, s.links(client, parsed, "role"))
     templated_policy.attach(token, templated_policy.updated(parsed, token.templated_policies))
-    call = calls.acl.update_token(accessor, body=token)
+    call = calls.acl.update_token(accessor, name=parsed.given.get("name"), body=token)
     _show(parsed, s.attempt(client, call, f"Failed to update token {accessor}"))
 
 

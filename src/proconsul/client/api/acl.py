@@ -62,6 +62,7 @@ class AclOperations(ApiGroup[ClientT]):
         hash: bytes | None = None,
         create_index: int | None = None,
         modify_index: int | None = None,
+        name: str | None = None,
         body: models.ACLToken | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.ACLToken]:
         """Creates a token, and returns it.
@@ -91,6 +92,7 @@ class AclOperations(ApiGroup[ClientT]):
                     "Hash": hash,
                     "CreateIndex": create_index,
                     "ModifyIndex": modify_index,
+                    "Name": name,
                 },
             ),
             returns="ACLToken",
@@ -231,6 +233,7 @@ class AclOperations(ApiGroup[ClientT]):
         hash: bytes | None = None,
         create_index: int | None = None,
         modify_index: int | None = None,
+        name: str | None = None,
         body: models.ACLToken | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.ACLToken]:
         """Replaces a token, and returns it.
@@ -259,6 +262,7 @@ class AclOperations(ApiGroup[ClientT]):
                     "Hash": hash,
                     "CreateIndex": create_index,
                     "ModifyIndex": modify_index,
+                    "Name": name,
                 },
             ),
             returns="ACLToken",
@@ -293,6 +297,7 @@ class AclOperations(ApiGroup[ClientT]):
         hash: bytes | None = None,
         create_index: int | None = None,
         modify_index: int | None = None,
+        name: str | None = None,
         body: models.ACLToken | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.ACLToken]:
         """Creates a token with the permissions of another, and returns it.
@@ -323,6 +328,7 @@ class AclOperations(ApiGroup[ClientT]):
                     "Hash": hash,
                     "CreateIndex": create_index,
                     "ModifyIndex": modify_index,
+                    "Name": name,
                 },
             ),
             returns="ACLToken",
@@ -795,6 +801,7 @@ class AclOperations(ApiGroup[ClientT]):
         description: str | None = None,
         max_token_ttl: str | None = None,
         token_locality: str | None = None,
+        token_name_format: str | None = None,
         config: Mapping[str, Any] | None = None,
         create_index: int | None = None,
         modify_index: int | None = None,
@@ -817,6 +824,7 @@ class AclOperations(ApiGroup[ClientT]):
                     "Description": description,
                     "MaxTokenTTL": max_token_ttl,
                     "TokenLocality": token_locality,
+                    "TokenNameFormat": token_name_format,
                     "Config": config,
                     "CreateIndex": create_index,
                     "ModifyIndex": modify_index,
@@ -897,6 +905,7 @@ class AclOperations(ApiGroup[ClientT]):
         description: str | None = None,
         max_token_ttl: str | None = None,
         token_locality: str | None = None,
+        token_name_format: str | None = None,
         config: Mapping[str, Any] | None = None,
         create_index: int | None = None,
         modify_index: int | None = None,
@@ -919,6 +928,7 @@ class AclOperations(ApiGroup[ClientT]):
                     "Description": description,
                     "MaxTokenTTL": max_token_ttl,
                     "TokenLocality": token_locality,
+                    "TokenNameFormat": token_name_format,
                     "Config": config,
                     "CreateIndex": create_index,
                     "ModifyIndex": modify_index,

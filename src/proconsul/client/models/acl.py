@@ -20,6 +20,7 @@ class ACLAuthMethod(Model):
     description: str = json_field("Description")
     max_token_ttl: str = json_field("MaxTokenTTL")
     token_locality: str = json_field("TokenLocality")
+    token_name_format: str = json_field("TokenNameFormat")
     config: dict[str, Any] = json_field("Config")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
@@ -187,6 +188,7 @@ class ACLToken(Model):
     hash: bytes = json_field("Hash")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+    name: str = json_field("Name")
 
 
 class ACLTokenListStub(Model):
@@ -208,6 +210,7 @@ class ACLTokenListStub(Model):
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
     legacy: bool = json_field("Legacy")
+    name: str = json_field("Name")
 
 
 class BootstrapOptions(Model):
@@ -236,6 +239,7 @@ class BootstrapToken(Model):
     hash: bytes = json_field("Hash")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+    name: str = json_field("Name")
     id: str = json_field("ID")
 
 
@@ -270,6 +274,7 @@ class ExpandedToken(Model):
     hash: bytes = json_field("Hash")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+    name: str = json_field("Name")
     expanded_policies: list[models.ACLPolicy] = json_field("ExpandedPolicies")
     expanded_roles: list[models.ACLRole] = json_field("ExpandedRoles")
     agent_acl_default_policy: str = json_field("AgentACLDefaultPolicy")

@@ -61,3 +61,4 @@ class HealthCheckDefinition(Model):
     h2ping: str = json_field("H2PING")
     h2ping_use_tls: bool = json_field("H2PingUseTLS")
     os_service: str = json_field("OSService")
+    session_name: str = json_field("SessionName")

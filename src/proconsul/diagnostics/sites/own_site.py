@@ -64,7 +64,10 @@ class OwnSite:
         self._parts = parts
         self._context = context
         self._clock = asyncio.get_running_loop().time
-        self._certificates = CertificateWatch(Metrics())  # The agent's own watch has the gauges.
+        # The agent's own watch has the gauges.
+        self._certificates = CertificateWatch(
+            Metrics(), settings=context.config.telemetry.certificate
+        )
         self._certificates.uses += agent_certificate(parts.tls)
         self._certificates.uses += mesh_certificates(context.config.identity, context.store.connect)
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)

@@ -49,6 +49,12 @@ def interpolate(text: str, variables: Mapping[str, str]) -> str:
     return _VARIABLE.sub(value, text)
 
 
+def token_name(method: t.ACLAuthMethod, variables: Mapping[str, str]) -> str:
+    """Returns the name of a login's token, or "" if the method has no format. Raises `DomainError`."""
+    own = {"auth_method_type": method.type, "auth_method_name": method.name}
+    return interpolate(method.token_name_format or "", {**variables, **own})
+
+
 def empty_variables(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> list[str]:
     """Returns the variables that the rule uses, and for which the caller has no value."""
     text = rule.bind_name + (rule.bind_vars.name if rule.bind_vars else "")

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from operator import attrgetter
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeAlias, TypeVar
 
 from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
@@ -121,6 +121,9 @@ TemplatedPolicies = Annotated[
 ]
 
 
+TokenName: TypeAlias = Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.TOKEN_NAMES]
+
+
 class ACLToken(GoStruct, frozen=True, gc=False):
     """A token. `type` and `rules` exist only in tokens from before Consul 1.4."""
 
@@ -142,6 +145,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    name: TokenName = UNSET
 
     @property
     def expires_ns(self) -> int | None:
@@ -182,7 +186,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
         """Returns the token with a hash of the fields that users set."""
         own = self.description, self.type, self.rules, "local" if self.local else "global"
         links = (link.id for link in (*(self.policies or ()), *(self.roles or ())))
-        return replace(self, raw_hash=_hash(*own, *links, *_identity_fields(self)))
+        return replace(self, raw_hash=_hash(*own, *links, *_identity_fields(self), self.name or ""))
 
 
 class ACLTokenListStub(GoStruct, frozen=True, gc=False):
@@ -204,6 +208,7 @@ class ACLTokenListStub(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     legacy: Annotated[bool, Tag.OMIT_EMPTY] = False
+    name: TokenName = UNSET
 
 
 class ACLPolicy(GoStruct, frozen=True, gc=False):
@@ -288,6 +293,7 @@ class ACLAuthMethod(GoStruct, frozen=True, gc=False):
     description: str = ""
     max_token_ttl_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     token_locality: str = ""
+    token_name_format: TokenName = UNSET
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0

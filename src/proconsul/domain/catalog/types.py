@@ -399,6 +399,10 @@ def service_node(node: Node, service: NodeService) -> ServiceNode:
     )
 
 
+SESSION_CHECK = "session"
+"""The type of a check that passes when a session with a certain name begins, and fails when it ends."""
+
+
 class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     """Describes how a check runs."""
 
@@ -435,6 +439,7 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     os_service: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = field(
         default=UNSET, name="OSService"
     )
+    session_name: Annotated[str | UnsetType, Capability.SESSION_CHECKS] = UNSET
 
     @property
     def kind(self) -> str:
@@ -474,6 +479,11 @@ class HealthCheck(GoStruct, frozen=True, gc=False):
     interval: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
     timeout: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
     exposed_port: Annotated[Int64 | UnsetType, Tag.KEPT | Tag.NO_FILTER | Tag.NO_COMPARE] = UNSET
+
+    @property
+    def session_name(self) -> str:
+        """The name of the node's sessions that set this check's status; "" for other types of checks."""
+        return (self.definition.session_name or "") if self.type == SESSION_CHECK else ""
 
 
 class CheckServiceNode(GoStruct, frozen=True, gc=False):

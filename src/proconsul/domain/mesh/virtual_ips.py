@@ -5,20 +5,25 @@ The rows are Consul's (`agent/consul/state/catalog_schema.go`). `state.virtual_i
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import IPv4Network
+from typing import Annotated
 
-from msgspec import UNSET, Raw, UnsetType, field
+from msgspec import UNSET, Raw, Struct, UnsetType, field
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes
 from proconsul.domain.catalog.types import NodeService, Upstream
+from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
+from proconsul.domain.system_metadata import Record
 
-VIRTUAL_NETWORK = IPv4Network("240.0.0.0/4")
-RESERVED_NETWORKS = (VIRTUAL_NETWORK, IPv4Network("127.0.0.0/8"))
-"""No registration or config entry can claim these addresses."""
+DEFAULT_NETWORK = IPv4Network("240.0.0.0/4")
+"""The range of virtual IPs unless `VIRTUAL_RANGE` has another one. No range is larger."""
+LOOPBACK_NETWORK = IPv4Network("127.0.0.0/8")
 ENABLED = "virtual-ips"
 ENABLED_FOR_GATEWAYS = "virtual-ips-term-gateway"
 FLAGS = (ENABLED, ENABLED_FOR_GATEWAYS)
@@ -26,6 +31,29 @@ FLAGS = (ENABLED, ENABLED_FOR_GATEWAYS)
 TAG = "consul-virtual"
 """The tagged address of a sidecar. A terminating gateway has one for each service, with `GATEWAY_TAG`."""
 GATEWAY_TAG = f"{TAG}:"
+
+
+class VirtualRange(Struct, frozen=True):
+    """The range that a leader has taken from `connect.virtual_ip_cidr_v4`."""
+
+    cidr: Annotated[str, Capability.VIRTUAL_IP_RANGE] = ""
+
+
+VIRTUAL_RANGE = Record("virtual-ip-range", VirtualRange)
+
+
+@lru_cache(maxsize=4)
+def network_in_record(value: str) -> IPv4Network:
+    """Returns the range in an encoded `VIRTUAL_RANGE`, or the default if that is empty or damaged."""
+    try:
+        return IPv4Network(VIRTUAL_RANGE.decode(value).cidr)
+    except (DomainError, ValueError):
+        return DEFAULT_NETWORK
+
+
+def reserved_networks(virtual: IPv4Network) -> tuple[IPv4Network, ...]:
+    """Returns the addresses that no registration or config entry can claim, given the virtual IPs' range."""
+    return virtual, LOOPBACK_NETWORK
 
 
 class AddressOwner(mesh_requests.PeeredServiceName, frozen=True, gc=False):
@@ -40,7 +68,7 @@ class ServiceVirtualIP(GoStruct, frozen=True, gc=False):
 
     service: AddressOwner = AddressOwner()
     raw_ip: Raw = field(default=NIL, name="IP")
-    """The offset in `VIRTUAL_NETWORK`, as the 16 bytes of a `net.IP`."""
+    """The offset in the range, as the 16 bytes of a `net.IP`."""
     manual_ips: list[str] | None = field(default=None, name="ManualIPs")
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
@@ -50,13 +78,13 @@ class ServiceVirtualIP(GoStruct, frozen=True, gc=False):
         """The service's name, as it was spelled when the address was allocated."""
         return self.service.service_name.name
 
-    @property
-    def address(self) -> str:
-        return str(VIRTUAL_NETWORK[offset_of(self.raw_ip)])
+    def address_in(self, network: IPv4Network) -> str:
+        """Returns the address, given the datacenter's range."""
+        return str(network[offset_of(self.raw_ip) % network.num_addresses])
 
 
 class FreeVirtualIP(GoStruct, frozen=True, gc=False):
-    """An offset that was released, or with `is_counter`, the highest one that was ever allocated."""
+    """An offset that was released, or with `is_counter`, how many offsets were ever taken or skipped."""
 
     raw_ip: Raw = field(default=NIL, name="IP")
     is_counter: bool = False
@@ -64,7 +92,7 @@ class FreeVirtualIP(GoStruct, frozen=True, gc=False):
 
 def offset_of(raw_ip: Raw) -> int:
     """Returns the offset in a row. Raises `WireError` if the field does not hold bytes."""
-    return int.from_bytes(bytes_of(raw_ip)[-4:]) % VIRTUAL_NETWORK.num_addresses
+    return int.from_bytes(bytes_of(raw_ip)[-4:]) % DEFAULT_NETWORK.num_addresses
 
 
 def raw_offset(offset: int) -> Raw:
@@ -99,6 +127,8 @@ class IndexedImplicitUpstreams(QueryMeta, frozen=True, gc=False):
     mutual_tls_mode: str = ""
     peers: tuple[str, ...] | UnsetType = UNSET
     """The peers whose services may be called, too. Their own intentions decide."""
+    network: str | UnsetType = UNSET
+    """The range of virtual IPs, unless it is the default."""
 
 
 class ManualVIPsRequest(WriteRequest, frozen=True, gc=False):

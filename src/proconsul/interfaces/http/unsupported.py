@@ -14,7 +14,13 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc.blocking import wait_s
 from proconsul.settings.limits import BlockingLimits
-from proconsul.util.unsupported import NAMESPACES, PARTITIONS, RESOURCE_API, enterprise
+from proconsul.util.unsupported import (
+    FEATURE_GATES,
+    NAMESPACES,
+    PARTITIONS,
+    RESOURCE_API,
+    enterprise,
+)
 
 _AREAS = enterprise("Network areas")
 _LISTS = {
@@ -22,6 +28,7 @@ _LISTS = {
     "/v1/partitions": PARTITIONS,
     "/v1/operator/area": _AREAS,
     "/v1/operator/segment": enterprise("Network segments"),
+    "/v1/operator/features": FEATURE_GATES,
 }
 _OF_COMMUNITY = {"/api/": RESOURCE_API}
 _NOT_FOUND = {
@@ -30,6 +37,7 @@ _NOT_FOUND = {
     "/v1/partition": PARTITIONS,
     "/v1/partition/": PARTITIONS,
     "/v1/operator/area/": _AREAS,
+    "/v1/operator/feature/": FEATURE_GATES,
     "/v1/operator/license": enterprise("Licenses"),
     "/v1/operator/audit-hash": "The audit log has no hashes, because it contains no request bodies",
     "/v1/operator/utilization": enterprise("Utilization reports"),

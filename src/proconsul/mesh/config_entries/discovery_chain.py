@@ -103,7 +103,7 @@ class DiscoveryChain:
         ):
             compiled = replace(
                 compiled,
-                auto_virtual_ips=[row.address],
+                auto_virtual_ips=[row.address_in(self._context.store.tables.virtual_network)],
                 manual_virtual_ips=list(row.manual_ips or ()),
             )
         return DiscoveryChainResponse(chain=compiled)

@@ -7,7 +7,7 @@ destination. Each address has its own chain, so a change of one service closes n
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from ipaddress import ip_network
+from ipaddress import IPv4Network, ip_network
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.address_pb2 import CidrRange
@@ -30,7 +30,7 @@ from msgspec import Struct
 
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.mesh.virtual_ips import RESERVED_NETWORKS
+from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK, reserved_networks
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
@@ -79,6 +79,7 @@ class OutboundTargets(Struct, frozen=True):
     mesh_destinations_only: bool
     ambiguous: tuple[Dialed, ...]
     """Several services claim these addresses. Calls are refused, as they would leave without mutual TLS."""
+    virtual_network: IPv4Network = DEFAULT_NETWORK
 
 
 class Interception(Struct, frozen=True):
@@ -115,7 +116,15 @@ def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> 
         assembly.add(PASSTHROUGH, _passthrough_cluster)
     for port, hosts in http_hosts.items():
         assembly.add(_host_routes_name(port), _host_routes, port, hosts, is_open)
-    assembly.add(OUTBOUND_LISTENER, _listener, outbound.bind, filters, sorted(http_hosts), is_open)
+    assembly.add(
+        OUTBOUND_LISTENER,
+        _listener,
+        outbound.bind,
+        filters,
+        sorted(http_hosts),
+        is_open,
+        outbound.virtual_network,
+    )
 
 
 def dialed_name(dialed: Dialed, upstream: ResolvedUpstream) -> str:
@@ -156,7 +165,11 @@ def _host_routes(
 
 
 def _listener(
-    bind: Bind, filters: dict[Dialed, bytes], http_ports: Sequence[int], is_open: bool
+    bind: Bind,
+    filters: dict[Dialed, bytes],
+    http_ports: Sequence[int],
+    is_open: bool,
+    virtual: IPv4Network,
 ) -> Part:
     listener = new_listener(bind, "OUTBOUND")
     listener.listener_filters.append(_listener_filter("original_dst", OriginalDst()))
@@ -167,7 +180,7 @@ def _listener(
             listener.listener_filters.append(inspector)
         listener.listener_filters_timeout.CopyFrom(clusters.duration(INSPECTION_TIMEOUT_S))
         listener.continue_on_listener_filters_timeout = True
-    listener.filter_chains.extend(within_limit(_filter_chains(filters, http_ports)))
+    listener.filter_chains.extend(within_limit(_filter_chains(filters, http_ports, virtual)))
     others = tcp_filter(f"upstream.{PASSTHROUGH}", PASSTHROUGH, 1) if is_open else _refusal()
     listener.default_filter_chain.filters.append(others)
     if is_open:
@@ -176,7 +189,7 @@ def _listener(
 
 
 def _filter_chains(
-    filters: dict[Dialed, bytes], http_ports: Sequence[int]
+    filters: dict[Dialed, bytes], http_ports: Sequence[int], virtual: IPv4Network
 ) -> Iterator[FilterChain]:
     """Envoy selects by the port first and never backtracks, so each port repeats the chains for all ports."""
     by_port: dict[int, dict[str, bytes]] = {port: {} for port in (0, *http_ports)}
@@ -190,7 +203,7 @@ def _filter_chains(
                 match = FilterChainMatch(server_names=[host])
             yield _chain(port, match, proxy)
         # Calls for a denied service must not leave the host, and calls for this listener must not loop.
-        reserved = [_range(str(network)) for network in RESERVED_NETWORKS]
+        reserved = [_range(str(network)) for network in reserved_networks(virtual)]
         yield _chain(port, FilterChainMatch(prefix_ranges=reserved), _encoded(_refusal()))
         if port in http_ports:
             name = _host_routes_name(port)

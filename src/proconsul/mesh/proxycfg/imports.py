@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.mesh.virtual_ips import TAG, VIRTUAL_NETWORK
+from proconsul.domain.mesh.virtual_ips import TAG
 from proconsul.domain.options import ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.peering.imported_names import ImportedNames, imported_names
 from proconsul.domain.peering.requests import PeeringQuery
@@ -153,7 +153,7 @@ def _service_of(name: str, rows: Sequence[catalog.CheckServiceNode]) -> Imported
     # Our servers write this tag. With the tag `virtual`, a peer could claim any address of ours.
     tagged = (rows[0].service.tagged_addresses or {}).get(TAG)
     ip = parse_ip(tagged.address) if tagged else None
-    virtual_ip = str(ip) if ip is not None and ip in VIRTUAL_NETWORK else ""
+    virtual_ip = "" if ip is None else str(ip)
     return ImportedService(names, endpoints_of(rows, wan=True), virtual_ip)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
+from ipaddress import IPv4Network, ip_address
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -24,9 +24,10 @@ from proconsul.domain.mesh.config_entries.messages import ServiceConfigResponse
 from proconsul.domain.mesh.config_entries.resolve import merged_upstream
 from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.domain.mesh.virtual_ips import (
-    RESERVED_NETWORKS,
+    DEFAULT_NETWORK,
     ImplicitUpstream,
     ImplicitUpstreamsRequest,
+    reserved_networks,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.mesh.envoy.listeners import Bind
@@ -66,6 +67,8 @@ class _Allowed(NamedTuple):
     is_from_consul: bool = False
     """True if the server lacks our query, so that Consul's queries have to be combined."""
     peers: tuple[str, ...] = ()
+    network: IPv4Network = DEFAULT_NETWORK
+    """The range of virtual IPs."""
 
 
 class _Claim(NamedTuple):
@@ -94,6 +97,7 @@ async def allowed_upstreams(query: ProxyQuery, service: str, gateway_mode: str) 
         found.mesh_destinations_only,
         found.mutual_tls_mode,
         peers=found.peers or (),
+        network=IPv4Network(found.network) if found.network else DEFAULT_NETWORK,
     )
 
 
@@ -185,10 +189,15 @@ def collect_transparent(
         with inputs.section(f"the services of the peer {peer}") as section:
             limit = IMPORTED_MAX // (len(allowed.peers) * len(ports))
             section.value = yield from _peer_claims(
-                proxy=proxy, peer=peer, limit=limit, collector=collector, inputs=inputs
+                proxy=proxy,
+                peer=peer,
+                network=allowed.network,
+                limit=limit,
+                collector=collector,
+                inputs=inputs,
             )
         claims += section.value or ()
-    targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
+    targets = {claim.dialed: claim.target for claim in _granted(claims, inputs, allowed.network)}
     denied = {claim.dialed for claim in claims} - targets.keys()
     settings = proxy.transparent_proxy or TransparentProxyConfig()
     outbound = OutboundTargets(
@@ -196,21 +205,34 @@ def collect_transparent(
         upstreams={key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
         instances={key: to for key, to in targets.items() if isinstance(to, DirectTarget)},
         mesh_destinations_only=allowed.mesh_destinations_only,
-        ambiguous=tuple(sorted(key for key in denied if not _is_reserved(key.host))),
+        ambiguous=tuple(
+            sorted(key for key in denied if not _is_reserved(key.host, allowed.network))
+        ),
+        virtual_network=allowed.network,
     )
     is_permissive = allowed.mutual_tls_mode == PERMISSIVE
     return outbound, Interception(proxy.local_service_port, is_permissive, settings.dialed_directly)
 
 
 def _peer_claims(
-    proxy: ConnectProxyConfig, peer: str, limit: int, collector: Upstreams, inputs: ProxyInputs
+    *,
+    proxy: ConnectProxyConfig,
+    peer: str,
+    network: IPv4Network,
+    limit: int,
+    collector: Upstreams,
+    inputs: ProxyInputs,
 ) -> Steps[list[_Claim]]:
     central = inputs.get(central_config, proxy.destination_service_name)
     mode = proxy.mesh_gateway.mode
     imported = inputs.get(imports.services, peer) if collector.peers.roots(peer) else None
     if central is None or imported is None:
         return []
-    names = sorted(name for name, found in imported.items() if found.virtual_ip)
+    names = sorted(
+        name
+        for name, found in imported.items()
+        if found.virtual_ip and ip_address(found.virtual_ip) in network
+    )
     if len(names) > limit:
         part = f"each service of the peer {peer} after the first {limit}"
         inputs.leave_out(part, "there are too many, so call it by an explicit upstream")
@@ -266,8 +288,10 @@ def _limited(hosts: Iterable[str], limit: int, service: str, inputs: ProxyInputs
     return addresses[:limit]
 
 
-def _is_reserved(host: str) -> bool:
-    return is_ip(host) and any(ip_address(host) in network for network in RESERVED_NETWORKS)
+def _is_reserved(host: str, virtual: IPv4Network) -> bool:
+    return is_ip(host) and any(
+        ip_address(host) in network for network in reserved_networks(virtual)
+    )
 
 
 def _dialed(host: str, port: int = 0) -> Dialed:
@@ -277,7 +301,9 @@ def _dialed(host: str, port: int = 0) -> Dialed:
     return Dialed(host.lower().removesuffix("."), port)
 
 
-def _granted(claims: Iterable[_Claim], inputs: ProxyInputs) -> Iterator[_Claim]:
+def _granted(
+    claims: Iterable[_Claim], inputs: ProxyInputs, virtual: IPv4Network
+) -> Iterator[_Claim]:
     """Yields at most one claim for an address, so that no service can take over the calls for another."""
     by_address: dict[Dialed, list[_Claim]] = {}
     by_host: dict[str, list[_Claim]] = {}
@@ -292,7 +318,7 @@ def _granted(claims: Iterable[_Claim], inputs: ProxyInputs) -> Iterator[_Claim]:
         name = f"the address {host} of {' and '.join(services)}"
         if assigned := [claim for claim in rivals if claim.is_assigned]:
             yield assigned[0]
-        elif _is_reserved(host):
+        elif _is_reserved(host, virtual):
             inputs.leave_out(name, "it is reserved, so choose another one")
         elif len(services) > 1:
             inputs.leave_out(name, "it is ambiguous, so give each service its own")

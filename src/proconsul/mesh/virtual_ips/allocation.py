@@ -7,10 +7,12 @@ addresses, or has a server of a Consul that would set them itself.
 from __future__ import annotations
 
 import asyncio
+import logging
 import uuid
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import partial
+from ipaddress import IPv4Network
 from itertools import chain, product
 
 from proconsul.compat.capabilities import Capability
@@ -40,8 +42,11 @@ from proconsul.state.errors import StateError
 from proconsul.state.gateways import destination_of
 from proconsul.state.store import Store
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables, entry_key
-from proconsul.state.virtual_ips import find
+from proconsul.state.virtual_ips import find, range_refusal
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import map_rows
+
+log = logging.getLogger("proconsul.server.connect")
 
 BATCH_S = 0.25
 """The routine looks at the state at most this often."""
@@ -68,7 +73,14 @@ async def run(context: ServerContext) -> None:
     store = context.store
     version = -1
     is_reserving = False
+    reported = None
     while True:
+        if (refusal := await _apply_range(context)) and refusal != reported:
+            log.error(
+                "connect.virtual_ip_cidr_v4 has no effect yet, and virtual IPs stay in %s: %s",
+                store.tables.virtual_network, refusal,
+            )  # fmt: skip
+        reported = refusal
         entries = store.config_entries.get(c.MESH, c.MESH)
         watches = [store.catalog.version().watch, store.virtual_ips_version().watch, entries.watch]
         watches.append(store.intentions.get("").watch)
@@ -93,8 +105,28 @@ async def run(context: ServerContext) -> None:
             version = -1
             is_reserving = False
         # No watch reports that an old server has left Raft.
-        await next_change(watches, None if servers.has(Capability.VIRTUAL_IPS) else 5.0)
+        is_waiting = refusal or not servers.has(Capability.VIRTUAL_IPS)
+        await next_change(watches, 5.0 if is_waiting else None)
         await asyncio.sleep(BATCH_S)
+
+
+async def _apply_range(context: ServerContext) -> Refusal | None:
+    """Stores the range of this server's configuration, if it has one. Raises Raft's errors.
+
+    The FSM must not read the setting, because servers get it at different times.
+    """
+    t = context.store.tables
+    cidr = context.config.connect.virtual_ip_cidr_v4
+    if not cidr or (network := IPv4Network(cidr)) == (former := t.virtual_network):
+        return None
+    servers = context.raft_servers()
+    refusal = servers.refusal(Capability.VIRTUAL_IP_RANGE, "cannot store another range")
+    if refusal := refusal or range_refusal(t, network):
+        return refusal
+    record = None if network == v.DEFAULT_NETWORK else v.VirtualRange(cidr)
+    await context.put_record(v.VIRTUAL_RANGE, record)
+    log.warning("Virtual IPs have moved from %s to %s", former, network)
+    return None
 
 
 async def _tag_earlier_instances(context: ServerContext) -> None:

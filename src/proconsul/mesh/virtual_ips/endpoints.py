@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -40,8 +40,6 @@ from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
 MANUAL_MAX = 8
-UNALLOCATED = str(v.VIRTUAL_NETWORK[0])
-"""No service ever gets this address."""
 
 
 class VirtualIPs:
@@ -56,14 +54,18 @@ class VirtualIPs:
         """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
         name = request.service_name
         t = self._store.tables
+        network = t.virtual_network
         if request.peer_name:
             row = addresses_of(t, name, request.peer_name)
-            return row.address if row and call.authorizer.for_imported().service_read(name) else ""
+            is_visible = call.authorizer.for_imported().service_read(name)
+            return row.address_in(network) if row and is_visible else ""
         if row := addresses_of(t, name):
-            return row.address if call.authorizer.service_read(_spelling(t, row)) else ""
-        # Until allocation is on, no proxy routes by these addresses, so one serves for all.
+            return (
+                row.address_in(network) if call.authorizer.service_read(_spelling(t, row)) else ""
+            )
+        # Until allocation is on, no proxy routes by these addresses, so the unused first serves for all.
         is_in_mesh = go_lower(name) in t.connect_names and not t.rules.allocates_virtual_ips
-        return UNALLOCATED if is_in_mesh and call.authorizer.service_read(name) else ""
+        return str(network[0]) if is_in_mesh and call.authorizer.service_read(name) else ""
 
     async def upstreams(
         self, request: v.ImplicitUpstreamsRequest, call: Call
@@ -86,7 +88,12 @@ class VirtualIPs:
             return QueryResult(
                 max(index, found.index, addresses.index, bundles.index),
                 replace(found.value, peers=peers or UNSET),
-                watch.merged(found.watch, addresses.watch, bundles.watch),
+                watch.merged(
+                    found.watch,
+                    addresses.watch,
+                    bundles.watch,
+                    store.metadata.watch(v.VIRTUAL_RANGE),
+                ),
             )
 
         return await self._scanner.scan("Of", request, call, query, until_changed=True)
@@ -137,19 +144,21 @@ class VirtualIPs:
     ) -> v.IndexedImplicitUpstreams:
         t = self._store.tables
         source = request.service_name
+        network = t.virtual_network
         upstreams = []
         for settings in central_upstreams(source, request.gateway_mode, names, find):
             if destination := destination_of(t, settings.destination_name):
                 upstreams.append(v.ImplicitUpstream(settings, destination=destination))
             elif row := addresses_of(t, settings.destination_name):
                 upstreams.append(
-                    v.ImplicitUpstream(settings, (row.address, *(row.manual_ips or ())))
+                    v.ImplicitUpstream(settings, (row.address_in(network), *(row.manual_ips or ())))
                 )
         mesh = find(c.MESH, c.MESH) or c.MeshConfigEntry()
         return v.IndexedImplicitUpstreams(
             upstreams=tuple(upstreams),
             mesh_destinations_only=mesh.transparent_proxy.mesh_destinations_only,
             mutual_tls_mode=resolve(ServiceConfigRequest(name=source), find).mutual_tls_mode or "",
+            network=UNSET if network == v.DEFAULT_NETWORK else str(network),
         )
 
     async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
@@ -158,7 +167,7 @@ class VirtualIPs:
         context = self._context
         name = request.service
         wanted = set(request.manual_vips or ())
-        _check_manual(wanted)
+        _check_manual(wanted, self._store.tables.virtual_network)
         if addresses_of(self._store.tables, name) is None:
             is_found = name in allocation.spellings_in_mesh(self._store, go_lower(name))
             if not is_found or not wanted:
@@ -179,7 +188,7 @@ def _spelling(t: Tables, row: v.ServiceVirtualIP) -> str:
     return name
 
 
-def _check_manual(addresses: set[str]) -> None:
+def _check_manual(addresses: set[str], virtual: IPv4Network) -> None:
     if len(addresses) > MANUAL_MAX:
         raise RequestError(
             f"cannot associate more than {MANUAL_MAX} manual virtual IPs with the same service"
@@ -189,7 +198,7 @@ def _check_manual(addresses: set[str]) -> None:
             parsed = IPv4Address(address)
         except ValueError:
             raise RequestError(f"{go_quote(address[:64])} is not a valid IPv4 address") from None
-        for network in v.RESERVED_NETWORKS:
+        for network in v.reserved_networks(virtual):
             if parsed in network:
                 raise RequestError(f"{address} is reserved: choose an address outside {network}")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import DomainError
@@ -13,7 +14,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import BATCH_DELETES_MAX
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
-from proconsul.server.reads import RequestError, read
+from proconsul.server.reads import RequestError, read, refuse
 from proconsul.state.table import AUTH_METHODS
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import batched
@@ -51,9 +52,12 @@ class AuthMethods:
         call.authorizer.require("acl:write")
         method = self._checked(request.auth_method)
         try:
-            await (await self._system.validators.build(method)).probe()
+            validator = await self._system.validators.build(method)
+            await validator.probe()
         except DomainError as error:
             raise RequestError(f"Invalid Auth Method: {error}") from None
+        if method.token_name_format:
+            self._check_name_format(method, validator.blank)
         # The issuer may have taken seconds, in which the token or the method may have changed.
         (await self._system.resolver.resolve(request.token)).require("acl:write")
         await self._store(self._checked(method))
@@ -77,6 +81,17 @@ class AuthMethods:
             raise RequestError("the Type field of an Auth Method is immutable")
         # Tokens refer to the name in its exact spelling, and must be found when the method is deleted.
         return replace(method, name=existing.name, type=existing.type)
+
+    def _check_name_format(self, method: t.ACLAuthMethod, blank: bindings.LoginIdentity) -> None:
+        refuse(self._system.token_name_refusal())
+        try:
+            example = bindings.token_name(method, dict.fromkeys(blank.variables, ""))
+        except DomainError as error:
+            raise RequestError(f"Invalid Auth Method: invalid TokenNameFormat: {error}") from None
+        if "${" in example:
+            raise RequestError(
+                "Invalid Auth Method: invalid TokenNameFormat: write each variable as ${name}"
+            )
 
     def _check_token_settings(self, method: t.ACLAuthMethod) -> None:
         ttl_ns = method.max_token_ttl_ns

@@ -147,5 +147,5 @@ def copy_for_operator(context: ServerContext, token: t.ACLToken, branch: str) ->
 
 def _is_exposed(token: t.ACLToken) -> bool:
     """Returns True if the secret may be a word, or is repeated in a field that is not secret."""
-    public = f"{token.accessor_id} {token.description}".lower()
+    public = f"{token.accessor_id} {token.description} {token.name or ''}".lower()
     return not is_uuid(token.secret_id) or token.secret_id.lower() in public

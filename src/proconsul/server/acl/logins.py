@@ -7,8 +7,10 @@ the credential is verified and a binding rule has granted something.
 from __future__ import annotations
 
 import json
+import logging
 from collections import defaultdict
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl import bindings
@@ -31,11 +33,13 @@ from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
-from proconsul.server.reads import RequestError
+from proconsul.server.reads import RequestError, refuse
 from proconsul.state.acl import Named
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+
+log = logging.getLogger("proconsul.acl")
 
 
 class Logins:
@@ -63,11 +67,23 @@ class Logins:
                 )
             token = replace(
                 token,
+                name=self._token_name(method, identity) or UNSET,
                 description=_description(auth.meta),
                 local=not method.is_global,
                 expiration_ttl_ns=method.max_token_ttl_ns,
             )
             return await Tokens(self._system).issue(token, method.name)
+
+    def _token_name(self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity) -> str:
+        """Returns "" and logs why if the token cannot have its name, which is no reason to fail a login."""
+        if not method.token_name_format:
+            return ""
+        try:
+            refuse(self._system.token_name_refusal())
+            return bindings.token_name(method, identity.variables)
+        except DomainError as error:
+            log.warning("A token of the auth method %s gets no name: %s", method.name, error)
+            return ""
 
     def _method(self, name: str) -> t.ACLAuthMethod:
         """Returns an auth method that can issue tokens here and now."""

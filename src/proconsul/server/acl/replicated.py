@@ -242,7 +242,12 @@ class ReplicatedTokens:
             _identities(row),
             _ids(row.policies),
             _ids(row.roles),
+            row.name if row.name and self._stores_names() else None,
         )
+
+    def _stores_names(self) -> bool:
+        """While it is False, copies lack their names, which must not hold up a revocation."""
+        return self._context.raft_servers().has(Capability.TOKEN_NAMES)
 
     def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
         """A global token replaces a local one with its secret, as in Consul 1.16.
@@ -262,6 +267,12 @@ class ReplicatedTokens:
         return MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(ids)
 
     def upsert(self, rows: Sequence[t.ACLToken]) -> tuple[MessageType, Any]:
+        if any(row.name for row in rows) and not self._stores_names():
+            log.warning(
+                "Tokens are copied without their names, because a server here cannot store them. "
+                "Upgrade it, or replace it with proconsul"
+            )
+            rows = [replace(row, name=UNSET) for row in rows]
         command = r.ACLTokenBatchSetRequest(
             _storable(self._context, rows), allow_missing_links=True, from_replication=True
         )

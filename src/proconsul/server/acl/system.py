@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.base import GoStruct
@@ -30,6 +31,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
 from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, map_rows
 
 Request = TypeVar("Request", bound=GoStruct)
@@ -67,6 +69,14 @@ class AclSystem:
         return self.is_primary or (
             self.settings.enable_token_replication and bool(self.context.config.replication_token())
         )
+
+    def token_name_refusal(self) -> Refusal | None:
+        """Returns why no token with a name can be written here at present, or None."""
+        needs = Capability.TOKEN_NAMES
+        consequence = "cannot store the names of tokens"
+        if self.is_primary:
+            return self.context.replicas.refusal_anywhere(needs, consequence)
+        return self.context.raft_servers().refusal(needs, consequence)
 
     # -- where requests are answered -------------------------------------------------------
 

@@ -187,6 +187,7 @@ class Tokens:
         if token.rules:
             raise RequestError("Cannot clone a legacy ACL with this endpoint")
         copy = t.ACLToken(
+            name=given.name or token.name,
             policies=token.policies,
             roles=token.roles,
             service_identities=token.service_identities,

@@ -16,6 +16,7 @@ from proconsul.server.reads import RequestError, refuse
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import equal_fold, go_lower
+from proconsul.util.goquote import go_quote
 
 _ORDINARY_TAGS_BYTES = 1024
 """Smaller copies are not counted, because a check itself needs about as much memory."""
@@ -52,7 +53,18 @@ def prepared_registration(request: c.RegisterRequest, catalog: CatalogQueries) -
     given = filter(None, (*(request.checks or ()), request.check))
     checks = [_completed(check, request.node) for check in given]
     refuse(excess_in_checks(checks))
+    for check in checks:
+        refuse_incomplete_session_check(check)
     return replace(request, service=service, check=None, checks=checks or None)
+
+
+def refuse_incomplete_session_check(check: c.HealthCheck) -> None:
+    """Raises `RequestError` if a check has only one of the two fields that tie it to a session."""
+    if (check.type == c.SESSION_CHECK) != bool(check.definition.session_name):
+        raise RequestError(
+            f'Check {go_quote(check.check_id[:256])}: the Type "{c.SESSION_CHECK}" and'
+            " Definition.SessionName need each other: set both, or neither"
+        )
 
 
 def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:

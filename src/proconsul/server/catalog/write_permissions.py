@@ -24,6 +24,8 @@ from proconsul.domain.errors import (
     UnknownCheckError,
     UnknownServiceError,
 )
+from proconsul.domain.kv.session import SessionRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -31,6 +33,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
+from proconsul.state.catalog.checks import session_checks
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 
@@ -125,6 +128,15 @@ class CatalogPermissions:
         else:
             require(self.may_write_node(stored.node))
 
+    def require_session_name(self, check: c.HealthCheck) -> None:
+        """Requires permission for the node's sessions if the check is tied to one.
+
+        Only the writers of the check can then create a session of that name, so others could lose a lock.
+        """
+        if check.session_name:
+            stored = self._catalog.node(check.node).value
+            self._authorizer.require("session:write", stored.node if stored else check.node)
+
 
 def authorize_register(
     request: c.RegisterRequest, authorizer: Authorizer, context: ServerContext
@@ -153,6 +165,7 @@ def authorize_register(
         if is_report and writer.may_write_node(check.node) and _changes_only_result(check, store):
             continue
         writer.require_check_id(check.node, check.check_id, check.service_id)
+        writer.require_session_name(check)
         if not check.service_id:
             require(writer.may_write_node(check.node), "node:write", check.node)
         elif (service_id := go_lower(check.service_id)) not in authorized:
@@ -162,6 +175,20 @@ def authorize_register(
                 raise _missing(unknown, request.node, authorizer)
             writer.require_service_name(check.node, service.service)
             authorized.add(service_id)
+
+
+async def authorize_session_checks(
+    request: SessionRequest, authorizer: Authorizer, context: ServerContext
+) -> None:
+    """Requires permission to write the checks that a new session makes pass. Raises Raft's errors, too."""
+    if authorizer.is_unrestricted() or not request.session.name:
+        return
+    await context.settled(MessageType.SESSION, request)
+    for check in session_checks(context.store.tables, request.session):
+        if check.service_id:
+            authorizer.on_node(check.node).require("service:write", check.service_name)
+        else:
+            authorizer.require("node:write", check.node)
 
 
 def authorize_deregister(

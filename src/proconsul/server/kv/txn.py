@@ -34,7 +34,11 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
-from proconsul.server.catalog.registration import prepared_service, refuse_repeated_tags
+from proconsul.server.catalog.registration import (
+    prepared_service,
+    refuse_incomplete_session_check,
+    refuse_repeated_tags,
+)
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays
@@ -141,6 +145,8 @@ class Txn:
             check = op.check.check
             check = replace(check, check_id=check.check_id or check.name)
             refuse(excess_in_checks([check]))
+            if not op.check.verb.startswith("delete"):
+                refuse_incomplete_session_check(check)
             return replace(op, check=replace(op.check, check=check))
         return op
 

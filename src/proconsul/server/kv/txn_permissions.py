@@ -107,6 +107,7 @@ class TxnPermissions:
             )
             return self._keeps_read(row, check.node, state.missing_check(check), seen=seen)
         self._writer.require_check_id(check.node, check.check_id, check.service_id)
+        self._writer.require_session_name(check)
         if not check.service_id:
             require(self._writer.may_write_node(check.node), "node:write", check.node)
         else:

@@ -13,6 +13,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.catalog.write_permissions import authorize_session_checks
 from proconsul.server.context import ServerContext, new_id
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows, with_meta
 from proconsul.server.sessions.timers import SessionTimers
@@ -52,6 +53,7 @@ class Sessions:
                 session = existing
             case s.SESSION_CREATE:
                 call.authorizer.require("session:write", session.node)
+                await authorize_session_checks(request, call.authorizer, self._context)
                 request = replace(request, session=self._completed(session))
             case _:
                 raise RequestError(f"Invalid session operation {go_quote(request.op)}")

@@ -1,15 +1,22 @@
-"""Writes and deletes health checks. A check that fails or is deleted destroys its sessions."""
+"""Writes and deletes health checks. A check that fails or is deleted destroys its sessions.
+
+A check of the type `session` also depends on sessions: those of its node that have a certain name.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.compact import compact_check
 from proconsul.domain.catalog.types import (
     CRITICAL,
+    PASSING,
     HealthCheck,
     NodeService,
 )
+from proconsul.domain.kv.session import Session
 from proconsul.state import sessions
 from proconsul.state.catalog.indexes import (
     kind_index,
@@ -22,6 +29,7 @@ from proconsul.state.tables import (
     CHECKS,
     NO_SERVICE,
     SERVICES,
+    InstanceKey,
     Tables,
 )
 from proconsul.state.transaction import Transaction
@@ -33,6 +41,42 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
 
     Raises `StateError` if its node or service is missing.
     """
+    if _write_check(tx, check) and tx.t.check_sessions and (check.status or CRITICAL) == CRITICAL:
+        fail_session_checks(tx, sessions.delete_of_check(tx, go_lower(check.node), check.check_id))
+
+
+def session_checks(t: Tables, session: Session) -> list[HealthCheck]:
+    """Returns the checks whose status a session sets, ordered by ID."""
+    node = go_lower(session.node)
+    return [t.checks[node][key] for key in sorted(t.session_checks.get((node, session.name), ()))]
+
+
+def pass_session_checks(tx: Transaction, session: Session) -> None:
+    """Makes the checks of a new session pass. The output lacks its ID, since more tokens can read checks."""
+    for check in session_checks(tx.t, session):
+        _write_check(tx, replace(check, status=PASSING, output="The session is in force"))
+
+
+def fail_session_checks(tx: Transaction, ended: Iterable[Session]) -> None:
+    """Makes the checks of ended sessions critical, which may end further sessions.
+
+    It does not recurse, because callers decide how long such a chain is.
+    """
+    pending = list(ended) if tx.t.session_checks else []
+    seen = set()
+    while pending:
+        session = pending.pop()
+        node = go_lower(session.node)
+        if (node, session.name) in seen:
+            continue
+        seen.add((node, session.name))
+        for check in session_checks(tx.t, session):
+            _write_check(tx, replace(check, status=CRITICAL, output="The session has ended"))
+            pending += sessions.delete_of_check(tx, node, check.check_id)
+
+
+def _write_check(tx: Transaction, check: HealthCheck) -> bool:
+    """Returns False if the row stays as it is. Raises `StateError`."""
     t = tx.t
     node = go_lower(check.node)
     existing = t.check(check.node, check.check_id)
@@ -53,7 +97,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
             raise StateError(MISSING_SERVICE)
         check = replace(check, service_name=service.service, service_tags=service.tags)
     if existing is not None and t.rules.skips_unchanged_rows and _is_unchanged(t, existing, check):
-        return  # Consul 1.8 writes the row anyway
+        return False  # Consul 1.8 writes the row anyway
     modified = existing is None or not existing.is_same(check)
     if modified:
         if service is not None:
@@ -70,8 +114,6 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         _raise_former_services(tx, existing)
     if not tx.preserve:  # a backup of an earlier version may have such a check
         require_key(check.check_id, "check")
-    if check.status == CRITICAL and t.check_sessions:
-        sessions.delete_of_check(tx, node, check.check_id)
     if existing is not None:
         _unlink_check(tx, existing)
     key = (node, go_lower(check.check_id))
@@ -79,13 +121,13 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
     if (found := tx.checks_by_service.get(node)) is not None:
         found.setdefault(go_lower(check.service_id), []).append(check.check_id)
     tx.put(tx.group(t.checks, node), key[1], compact_check(check, service))
-    if check.service_name:
-        tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
-        if existing is None or existing.service_name != check.service_name:
-            tx.touch(("check-service", NO_SERVICE))
+    _link_check(tx, key, check)
+    if check.service_name and (existing is None or existing.service_name != check.service_name):
+        tx.touch(("check-service", NO_SERVICE))
     tx.bump(CHECKS)
     if existing != check:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
+    return True
 
 
 def restore_check(tx: Transaction, existing: HealthCheck, row: HealthCheck) -> None:
@@ -93,8 +135,7 @@ def restore_check(tx: Transaction, existing: HealthCheck, row: HealthCheck) -> N
     key = (go_lower(row.node), go_lower(row.check_id))
     _unlink_check(tx, existing)
     tx.put(tx.t.checks[key[0]], key[1], row)
-    if row.service_name:
-        tx.put(tx.group(tx.t.check_services, go_lower(row.service_name)), key, None)
+    _link_check(tx, key, row)
 
 
 def _is_unchanged(t: Tables, old: HealthCheck, new: HealthCheck) -> bool:
@@ -115,7 +156,16 @@ def _raise_former_services(tx: Transaction, check: HealthCheck) -> None:
         tx.raise_local(("service", go_lower(row.service)), ("kind", row.kind))
 
 
+def _link_check(tx: Transaction, key: InstanceKey, check: HealthCheck) -> None:
+    if name := check.session_name:
+        tx.put(tx.group(tx.t.session_checks, (key[0], name)), key[1], None)
+    if check.service_name:
+        tx.put(tx.group(tx.t.check_services, go_lower(check.service_name)), key, None)
+
+
 def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
+    if name := check.session_name:
+        tx.ungroup(tx.t.session_checks, (go_lower(check.node), name), go_lower(check.check_id))
     if check.service_name:
         key = (go_lower(check.node), go_lower(check.check_id))
         tx.ungroup(tx.t.check_services, go_lower(check.service_name), key)
@@ -140,7 +190,7 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
     tx.ungroup(tx.t.checks, key, go_lower(existing.check_id))
     tx.bump(CHECKS)
     tx.touch(CHECKS, ("node-checks", key))
-    sessions.delete_of_check(tx, key, check_id)
+    fail_session_checks(tx, sessions.delete_of_check(tx, key, check_id))
 
 
 def delete_checks_of_instance(tx: Transaction, node: str, service_id: str) -> None:

@@ -118,6 +118,16 @@ def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) ->
             virtual_ips.release(tx, name, former_gateway=new.name)
 
 
+def retag_all(tx: Transaction) -> None:
+    """Moves the virtual IPs of all instances, including imported ones, into the present range."""
+    for part in map(tx.for_peer, ("", *tx.t.imported)):
+        keys = [(node, key) for node, rows in part.t.services.items() for key in rows]
+        for key in keys:
+            row = part.t.services[key[0]][key[1]]
+            if (moved := virtual_ips.with_moved_tags(tx.t, row)) != row:
+                _put(part, _node_spelling(part.t, key), replace(moved, modify_index=tx.index))
+
+
 def _put(tx: Transaction, node: str, row: NodeService) -> None:
     """Inserts or replaces an instance that has its indexes."""
     key = (go_lower(node), go_lower(row.id))

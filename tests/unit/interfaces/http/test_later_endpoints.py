@@ -11,7 +11,6 @@ from proconsul import CONSUL_VERSION
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
-from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryDeleteResponse
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator import autopilot as ap
@@ -42,9 +41,8 @@ def test_responses_to_queries_say_that_no_stream_gave_them() -> None:
 
 def test_a_token_may_have_the_empty_name_that_the_go_client_sends() -> None:
     """Consul #23444"""
-    assert read_token(b'{"Name": "", "Description": "d"}').description == "d"
-    with pytest.raises(GoDecodeError, match="Names of tokens are not supported"):
-        read_token(b'{"Name": "n"}')
+    assert read_token(b'{"Name": ""}') == read_token(b"{}")
+    assert read_token(b'{"Name": "n"}').name == "n"
 
 
 def test_a_dev_agent_ends_its_json_with_a_newline_only_for_pretty() -> None:

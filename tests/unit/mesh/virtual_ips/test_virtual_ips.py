@@ -33,7 +33,7 @@ def test_no_service_takes_over_the_address_of_a_destination(port: int, granted: 
         _Claim(Dialed("10.0.0.1", 443), "payments", target),
         _Claim(Dialed("10.0.0.1", port), "other", target),
     ]
-    assert [claim.service for claim in _granted(claims, inputs)] == granted
+    assert [claim.service for claim in _granted(claims, inputs, v.DEFAULT_NETWORK)] == granted
 
 
 def test_registrations_claim_a_limited_number_of_addresses() -> None:
@@ -141,7 +141,7 @@ async def test_a_freed_address_goes_only_to_the_service_that_had_it() -> None:
     server = Server(server_config("s1", bootstrap=True), Metrics())
 
     def address(name: str) -> str:
-        return server.store.tables.virtual_ips["", name].address
+        return server.store.tables.virtual_ips["", name].address_in(v.DEFAULT_NETWORK)
 
     async def write(kind: str, name: str, op: str = "", **fields: Any) -> None:
         entry = from_map({"Kind": kind, "Name": name, **fields})

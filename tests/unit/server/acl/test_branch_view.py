@@ -121,3 +121,10 @@ def test_the_shared_list_gives_each_branch_exactly_its_own_copies() -> None:
             copy = view.token(acl.token_by_accessor(ACCESSOR).value)
             expected = [t.stub_of(copy, t.ACLTokenListStub)] if copy else []
             assert run_to_completion(shared.stubs(view)) == expected
+
+
+def test_a_branch_gets_no_token_whose_name_reveals_its_secret() -> None:
+    view, token = _stored(policies=[EVERYWHERE], name="ci")
+    assert view.token(token).name == "ci"
+    view, token = _stored(policies=[EVERYWHERE], name=f"ci {SECRET.upper()}")
+    assert view.token(token) is None

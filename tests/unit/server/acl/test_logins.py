@@ -319,3 +319,21 @@ async def test_a_missing_claim_satisfies_no_comparison_but_only_its_negation(
             token = await login(world, "dc1", **claims)
             names = {identity.service_name for identity in token.service_identities}
             assert names == {f"{prefix}-{number}" for number in range(len(comparisons))}
+
+
+async def test_a_login_names_its_token_unless_a_server_cannot_store_that(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        for invalid in ("${value.unknown}", "${value.team"):
+            with pytest.raises(ProconsulError, match="invalid TokenNameFormat"):
+                await set_method(world, "dc1", token_name_format=invalid)
+        name_format = "${auth_method_type}-${auth_method_name}-${value.team}"
+        await set_method(world, "dc1", token_name_format=name_format)
+        await bind(world, "dc1")
+        assert (await login(world, "dc1", team="${A}")).name == "jwt-m-${A}"
+
+        world.servers["dc1"].context.replicas.joining = CONSUL
+        assert not (await login(world, "dc1")).name
+        with pytest.raises(ProconsulError, match="cannot store the names of tokens"):
+            await set_method(world, "dc1", token_name_format=name_format)
+        with pytest.raises(ProconsulError, match=r"cannot store Tokens\.Name"):
+            await world.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken(name="ci"))

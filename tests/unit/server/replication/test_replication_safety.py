@@ -219,6 +219,19 @@ async def test_a_copied_token_loses_only_what_a_server_cannot_store(has_consul_1
     assert (await _copy_token(pair, type="client", rules='operator = "read"')).rules
 
 
+async def test_the_name_of_a_token_is_copied_once_all_servers_can_store_it() -> None:
+    pair = Pair(0, {})
+    tokens = ReplicatedTokens(pair.secondary)
+    pair.secondary.has_consul_servers = lambda: True
+    copy = await _copy_token(pair, name="ci")
+    original = replace(copy, name="ci")
+    assert not copy.name
+    assert tokens.version(copy) == tokens.version(original)
+    pair.secondary.has_consul_servers = lambda: False
+    assert tokens.version(copy) != tokens.version(original)
+    assert (await _copy_token(pair, name="ci")).name == "ci"
+
+
 async def test_a_kind_that_a_server_of_the_secondary_cannot_read_is_reported_and_not_copied() -> (
     None
 ):

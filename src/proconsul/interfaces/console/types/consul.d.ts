@@ -125,6 +125,7 @@ export interface Grants {
 }
 
 export interface Token extends Grants {
+  Name?: string;
   AccessorID: string;
   SecretID?: string;
   AuthMethod?: string;

@@ -14,7 +14,6 @@ from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.golang.parse import GoDecodeError, parse_as, parse_json, type_mismatch
 from proconsul.util.errors import WireError
 from proconsul.util.goquote import go_quote
-from proconsul.util.unsupported import TOKEN_NAMES
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time, parse_time
 
 _LAYOUT = '"2006-01-02T15:04:05Z07:00"'
@@ -30,8 +29,6 @@ def read_token(body: bytes) -> t.ACLToken:
     value = _object(body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }")
     expires = value.pop("expirationtime", None)
     created = value.pop("createtime", None)
-    if value.pop("Name", None):  # the Go client of Consul 1.22.7 always sends the field
-        raise GoDecodeError(TOKEN_NAMES)
     row = decode_struct(value, t.ACLToken)
     return replace(
         row,

@@ -66,7 +66,7 @@ function scopes(dc) {
 
 /** @param {Token} row */
 function nameOf(row) {
-  return row.Description || `Token ${row.AccessorID.slice(0, 8)}`;
+  return row.Name || row.Description || `Token ${row.AccessorID.slice(0, 8)}`;
 }
 
 /** @param {Token} a @param {Token} b */
@@ -78,7 +78,7 @@ function byName(a, b) {
 function tokenList(all, dc) {
   const rows = searched(
     all,
-    (row) => `${row.AccessorID} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
+    (row) => `${row.AccessorID} ${row.Name ?? ""} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
   );
   return html`
     <section class="card">
