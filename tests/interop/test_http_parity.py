@@ -80,7 +80,7 @@ DIVERGENCES = {
     r"GET /v1/operator/autopilot/configuration": r"theirs ('0s'|0|False)$",
     r"agent/join/": r"Failed to",
     r"/catalog/register": r"Must provide service name .* object missing primary index",
-    r'/acl/token.*"Name"': r"Names of tokens are not supported",
+    r'/acl/token.*"Name"': r"Name of type string",  # since Consul 1.22.7
     # Later versions read a body here (`BootstrapSecret`), and refuse one that they cannot read
     r"/acl/bootstrap": r"ours 400|Request decoding failed",
     # Without permissions nobody learns which IDs exist
@@ -305,6 +305,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     assert hashes[0] != hashes[1]
     assert settings[0] - settings[1] == {
         "AdvertiseReconnectTimeout",
+        "ConnectVirtualIPCIDRv4",
         "DNSRecursorStrategy",
         "DefaultIntentionPolicy",
         "DisableKVKeyValidation",

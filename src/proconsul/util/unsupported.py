@@ -15,6 +15,7 @@ def enterprise(features: str) -> str:
 NAMESPACES = enterprise("Namespaces")
 PARTITIONS = enterprise("Partitions")
 SAMENESS_GROUPS = enterprise("Sameness groups")
+NAMED_PORTS = enterprise("Named ports in the mesh")
 LAMBDA = "AWS Lambda is not supported: call the function's URL through a terminating gateway"
 LAMBDA_EXTENSION = "builtin/aws/lambda"
 EXTENSION_SETTINGS = "Some settings of Envoy extensions are not supported: change them"
@@ -38,6 +39,7 @@ COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 KINDS = {
     "sameness-group": SAMENESS_GROUPS,
     "control-plane-request-limit": enterprise("Request limits by IP address"),
+    "rate-limit": "Global rate limits are not supported: set limits.request_limits on the servers",
 }
 """Kinds of config entries."""
 
@@ -60,7 +62,10 @@ _FIELDS = {
     "prioritizebylocality": enterprise("Priorities by locality"),
     "failoverpolicy": enterprise("Failover policies"),
     "peername": "Only a cluster peering writes the rows of a peer: omit PeerName",
-    "destinationport": enterprise("Named ports in the mesh"),
+    "destinationport": NAMED_PORTS,
+    "localserviceports": NAMED_PORTS,
+    "authmethodnamespace": NAMESPACES,
+    "ai": "The roles and limits of AI services are not supported: remove the field AI",
 }
 """Fields of any struct, in lower case and without underscores."""
 
