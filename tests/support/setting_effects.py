@@ -31,6 +31,7 @@ _SAMPLES: dict[str, list[Any]] = {
         "vault",
         "random",
         "enforcing",
+        "10.1.0.0/16",
     ],
     "list of strings": [["10.0.0.7"], ["+a"], ["/a"], [PUBLIC_KEY]],
     "map of strings": [{"a": "b"}],
