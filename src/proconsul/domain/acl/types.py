@@ -121,7 +121,9 @@ TemplatedPolicies = Annotated[
 ]
 
 
-TokenName: TypeAlias = Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.TOKEN_NAMES]
+TokenName: TypeAlias = Annotated[
+    str | UnsetType, Tag.OMIT_EMPTY | Tag.DROPPABLE, Capability.TOKEN_NAMES
+]
 
 
 class ACLToken(GoStruct, frozen=True, gc=False):
