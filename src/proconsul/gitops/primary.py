@@ -41,6 +41,8 @@ class PrimaryEntries:
 
     def __init__(self, client: Client) -> None:
         self.client = client
+        self.unknown_kinds: set[str] = set()
+        """The kinds that `read_all` took for empty, because the agent or the servers lack them."""
 
     def read_all(self) -> Versions:
         """Returns every entry that users can write. A token that sees only a part is refused."""
@@ -55,6 +57,7 @@ class PrimaryEntries:
                 self.client.config.get(kind, _ANY_NAME)
         except UnknownKindError:
             if kind != kinds.SERVICE_INTENTIONS:
+                self.unknown_kinds.add(kind)
                 return []
             raise CommandError(
                 "The primary keeps no intentions in config entries: upgrade its servers"

@@ -328,6 +328,20 @@ async def test_an_export_with_keys_replaces_a_file_in_hcl(desk: Desk, certificat
     assert [path.name for path in desk.root.glob("site.*")] == ["site.json"]
 
 
+async def test_an_export_through_an_older_agent_removes_no_file_of_a_newer_kind(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await desk.order(ORDER)
+    send = desk.primary.send
+
+    async def send_without_the_kind(method: str, target: str, body: object) -> object:
+        return await send(method, target.replace(ORDER["Kind"], "unknown"), body)
+
+    monkeypatch.setattr(desk.primary, "send", send_without_the_kind)
+    assert "upgrade them" in await desk.refused("export")
+    assert (desk.root / "0.json").exists()
+
+
 async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: Desk) -> None:
     commented = '# why\nKind = "service-defaults"\nName = "same"'
     (desk.root / "team").mkdir()

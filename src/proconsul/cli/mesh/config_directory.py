@@ -155,6 +155,12 @@ def _read(
         with file_errors("Cannot create the directory", str(root)):
             root.mkdir(parents=True, exist_ok=True)
     directory = load(root, parsed["owner"], is_default_owner="owner" not in parsed.given)
+    if names := [
+        str(path) for key, path in directory.paths.items() if key[0] in primary.unknown_kinds
+    ]:
+        raise CommandError(
+            f"The agent or the primary's servers lack the kinds of these files, so upgrade them: {some_names(names)}"
+        )
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
     return directory, primary, stored
