@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+from functools import partial
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.client import Client
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.log.messages import MessageType
@@ -361,3 +363,30 @@ async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: 
     assert files(desk)["team/same.hcl"] == commented
     assert len(files(desk)) == 3
     await desk.run("diff -prune")
+
+
+@pytest.mark.parametrize("is_pruned", [False, True])
+@pytest.mark.parametrize("deleted", ["older", "newer"])
+async def test_an_intention_that_is_deleted_just_before_the_write_stops_the_command(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch, deleted: str, is_pruned: bool
+) -> None:
+    for source in ("older", "newer"):
+        await desk.call(partial(_allow, source))
+    await desk.run("export")
+    sources = [{"Name": name, "Action": "allow"} for name in ("older", "newer", "third")]
+    entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources}
+    desk.hold([] if is_pruned else [entry])
+    send = desk.primary.send
+
+    async def send_after_a_deletion(method: str, target: str, body: object) -> object:
+        if method != "GET":
+            await send("DELETE", f"/v1/connect/intentions/exact?source={deleted}&destination=db")
+        return await send(method, target, body)
+
+    monkeypatch.setattr(desk.primary, "send", send_after_a_deletion)
+    assert "was changed meanwhile" in (await desk.run("apply -prune -yes", 1)).output
+    assert len(desk.primary.state()["service-intentions", "db"]["Sources"]) == 1
+
+
+def _allow(source: str, api: Client) -> None:
+    api.intention.create(body=_row(source, "allow"))

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 
 from proconsul.cli.command import out_result
 from proconsul.cli.reports import decode_report, only_argument, what_to_do
-from proconsul.client import Client
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.site_report import FindingsReport, SiteFindings
-from proconsul.util.command_errors import error_prefix
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
 
 
@@ -18,7 +18,14 @@ def show_site(parsed: Parsed, client: Client) -> int:
     """Prints the findings of the site that the argument names. Returns 1 if one of them is a fault."""
     name = only_argument(parsed, "site")
     with error_prefix("Error querying the site"):
-        document = client.federation.findings(site=name).raw
+        try:
+            document = client.federation.findings(site=name).raw
+        except ApiError as error:
+            if error.status == 404:
+                raise CommandError(
+                    "The agent runs Consul or an older proconsul: restart or upgrade it"
+                ) from None
+            raise
         (site,) = decode_report(document, FindingsReport).sites
     out_result(parsed, document, "\n".join(_lines(site)))
     return int(bool(site.severity and site.severity.is_fault))

@@ -159,7 +159,7 @@ def _read(
         str(path) for key, path in directory.paths.items() if key[0] in primary.unknown_kinds
     ]:
         raise CommandError(
-            f"The agent or the primary's servers lack the kinds of these files, so upgrade them: {some_names(names)}"
+            f"The agent or the primary's servers lack the kind of {some_names(names)}: upgrade them"
         )
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")

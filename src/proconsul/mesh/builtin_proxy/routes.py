@@ -141,8 +141,9 @@ class RouteLookup:
             return _addresses(own)
         if mode == "remote" and (remote := await self._gateways_in(datacenter)):
             return tuple(map(_wan_address, remote))
+        lack = f"Neither {here} nor {datacenter} has a" if mode == "remote" else f"{here} has no"
         raise CommandError(
-            f"{here} has no healthy mesh gateway that the token may read: see `proconsul status`"
+            f"{lack} healthy mesh gateway that the token may read: see `proconsul status`"
         )
 
     async def _gateways_in(self, datacenter: str) -> list[ServiceEntry]:
