@@ -13,11 +13,14 @@ from proconsul.app.server import Server
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog import types as c
+from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries.kinds import TERMINATING_GATEWAY
 from proconsul.domain.system_metadata import UPSERT, SystemMetadataEntry, SystemMetadataRequest
 from proconsul.mesh.virtual_ips import allocation
+from proconsul.peering.import_checks import Sender, _check_address
+from proconsul.peering.import_log import _allocation_delay_s
 from proconsul.runtime.scope import TaskScope
 from proconsul.state.errors import StateError
 from proconsul.telemetry.metrics import Metrics
@@ -83,6 +86,32 @@ def test_a_range_that_conflicts_with_the_addresses_in_use_changes_nothing() -> N
     for cidr, error in {SMALL: "larger range", "10.2.0.0/24": "manual address of s0"}.items():
         assert error in refused(world.command(MessageType.SYSTEM_METADATA, moving_to(cidr)))
     assert digests(world.fsm) == before
+
+
+def test_a_released_address_outside_the_new_range_is_not_used_again() -> None:
+    world = allocating()
+    for number in range(1, 10):
+        world.entry("service-resolver", f"s{number}")
+    for number in range(2, 10):
+        world.entry("service-resolver", f"s{number}", "delete")
+    world.command(MessageType.SYSTEM_METADATA, moving_to(SMALL))
+    register(world, sidecar("s1"))
+    register(world, sidecar("web"))
+    assert tags_in(world) == ["10.1.0.1", "10.1.0.4"]
+
+
+def test_peers_can_neither_fill_the_range_nor_lead_into_it() -> None:
+    world = allocating()
+    world.command(MessageType.SYSTEM_METADATA, moving_to(SMALL))
+    for number in range(4):
+        assert _allocation_delay_s(world.fsm.store.tables) == 0
+        register(world, sidecar(f"s{number}"), peer_name="east")
+    with pytest.raises(DomainError, match="no virtual IP is left"):
+        _allocation_delay_s(world.fsm.store.tables)
+    sender = Sender("east", "", "", False, IPv4Network(SMALL))
+    _check_address("240.0.0.1", 8443, sender)
+    with pytest.raises(DomainError, match="cannot connect"):
+        _check_address("10.1.0.1", 8443, sender)
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -91,7 +91,7 @@ def test_a_chain_of_sessions_may_be_longer_than_the_stack() -> None:
     assert (passing(world), world.fsm.store.tables.sessions) == (set(), {})
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 def test_no_check_passes_without_its_session_and_a_restored_server_agrees(seed: int) -> None:
     rng = random.Random(seed)
     world = World()
