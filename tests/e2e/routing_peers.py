@@ -60,14 +60,20 @@ def _secrets(requests: Iterator[bytes], _context: object) -> Iterator[bytes]:
             yield response.SerializeToString()
 
 
-def serve(http_port: int, https_port: int, sds_port: int) -> None:
+def sds_server(port: int) -> grpc.Server:
+    """Starts a server whose only certificate is `cert.pem` in the working directory, with `key.pem`."""
     methods = {"StreamSecrets": grpc.stream_stream_rpc_method_handler(_secrets)}
     service = grpc.method_handlers_generic_handler(
         "envoy.service.secret.v3.SecretDiscoveryService", methods
     )
     sds = grpc.server(ThreadPoolExecutor(8), [service])
-    sds.add_insecure_port(f"127.0.0.1:{sds_port}")
+    sds.add_insecure_port(f"127.0.0.1:{port}")
     sds.start()
+    return sds
+
+
+def serve(http_port: int, https_port: int, sds_port: int) -> None:
+    _sds = sds_server(sds_port)  # It stops when it is freed.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("cert.pem", "key.pem")
     files = Server(("127.0.0.1", https_port), SimpleHTTPRequestHandler)

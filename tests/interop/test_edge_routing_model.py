@@ -45,10 +45,14 @@ def conditions(random: Random, names: list[str], kinds: list[str]) -> Iterator[J
 def some_match(random: Random, paths: list[str]) -> Json:
     kind = random.choices(["prefix", "exact", "regex"], [6, 2, 1])[0]
     kinds = ["exact", "present", "regex"]
+    headers = list(conditions(random, ["h", "K"], [*kinds, "prefix", "suffix"]))
+    headers += (
+        row | {"Invert": True} for row in conditions(random, ["h", "K"], [*kinds, "suffix"])
+    )
     return {
         "Path": {"Match": kind, "Value": random.choice(EXPRESSIONS if kind == "regex" else paths)},
         "Method": random.choice(["", "", "GET", "POST"]),
-        "Headers": list(conditions(random, ["h", "K"], [*kinds, "prefix", "suffix"])),
+        "Headers": headers,
         "Query": list(conditions(random, ["q", "Q"], kinds)),
     }
 

@@ -89,7 +89,8 @@ def _holds(condition: Json, value: str | None) -> bool:
     forms = {"exact": "{}", "prefix": "{}.*", "suffix": ".*{}", "present": ".*"}
     kind = condition["Match"]
     pattern = wanted if kind == "regex" else forms[kind].format(re.escape(wanted))
-    return value is not None and bool(re.fullmatch(pattern, value))
+    is_met = value is not None and bool(re.fullmatch(pattern, value))
+    return is_met != condition.get("Invert", False)
 
 
 def apply_filters(rule: Json, match: Json, request: ModelRequest) -> ModelRequest:

@@ -58,6 +58,13 @@ def with_value(field: str, name: str, value: str, plain: Json, kind: str = "exac
     return plain | {"Matches": [match | condition for match in plain["Matches"]]}
 
 
+def unless(name: str, value: str, plain: Json, kind: str = "exact") -> Json:
+    """Returns the rule with a further, inverted condition for a header."""
+    condition = {"Match": kind, "Name": name, "Value": value, "Invert": True}
+    matches = [row | {"Headers": [*row.get("Headers", ()), condition]} for row in plain["Matches"]]
+    return plain | {"Matches": matches}
+
+
 def token_of(*providers: str, **claims: str) -> Json:
     verified = [{"Path": [name], "Value": value} for name, value in claims.items()]
     return {"Providers": [{"Name": name, "VerifyClaims": verified} for name in providers]}

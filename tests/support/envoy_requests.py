@@ -27,6 +27,8 @@ def has_headers(conditions: Iterable[Any], headers: Headers) -> bool:
         value = headers.get(condition.name.lower())
         if condition.present_match:
             return (value is not None) != condition.invert_match
+        if condition.treat_missing_header_as_empty:
+            value = value or ""
         return (
             value is not None and matches(condition.string_match, value) != condition.invert_match
         )

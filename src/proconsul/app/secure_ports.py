@@ -10,7 +10,7 @@ import ssl
 from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, Use
-from proconsul.config.tls import openssl_ciphers
+from proconsul.config.tls import curve_names, openssl_ciphers
 from proconsul.domain.diagnosis.held_certificates import LISTENER
 from proconsul.domain.mesh.ca.stream_names import is_server_name
 from proconsul.enrolment.auto_encrypt import AutoEncrypt
@@ -34,7 +34,9 @@ def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
         )
     auto = auto or AutoTls()
     authorities = (*trust.read_authorities(tls.ca_file, tls.ca_path), *auto.ca_pems)
-    context = trust.server_context(authorities, verify=tls.verifies_incoming_https)
+    context = trust.server_context(
+        authorities, verify=tls.verifies_incoming_https, curves=curve_names(tls.ecdh_curves)
+    )
     context.set_alpn_protocols(ALPN)
     context.minimum_version = VERSIONS[tls.min_version]
     if ciphers := openssl_ciphers(tls.cipher_suites):

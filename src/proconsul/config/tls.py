@@ -7,7 +7,8 @@ The section of a port overrides `tls.defaults`, which overrides the old keys. Fo
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+import ssl
+from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import ip_address
 from typing import Literal
@@ -15,6 +16,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
+from proconsul.domain.mesh.config_entries.tls_options import CURVES
 from proconsul.net.tls_config import TlsConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.declare import Declaration
@@ -93,6 +95,7 @@ def tls_config(config: AgentConfig) -> TlsConfig:
         verify_server_hostname=tls.verify_server_hostname,
         min_version=tls.min_version,
         ciphers=openssl_ciphers(tls.cipher_suites),
+        curves=curve_names(tls.ecdh_curves),
     )
 
 
@@ -101,6 +104,7 @@ def check(
     merged: Merged,
     refuse: Callable[..., None],
     refuse_here: Callable[..., None],
+    warnings: list[str],
 ) -> None:
     """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`.
 
@@ -111,6 +115,10 @@ def check(
     )  # fmt: skip
     for port, tls in ports:
         _check_port(config, tls, partial(_spelling, merged, port), refuse)
+    curves = {_spelling(merged, port, "tls_ecdh_curves"): tls.ecdh_curves for port, tls in ports}
+    for key, text in curves.items():
+        if text:
+            _check_curves(key, curve_names(text), refuse, refuse_here, warnings)
     files = {
         getattr(tls, name): (name, _spelling(merged, port, name))
         for port, tls in ports
@@ -126,6 +134,34 @@ def check(
             bool(path) and not os.access(path, os.R_OK), key,
             f"{name}: cannot read {path}", remedy,
         )  # fmt: skip
+
+
+def _check_curves(
+    key: str,
+    wanted: Sequence[str],
+    refuse: Callable[..., None],
+    refuse_here: Callable[..., None],
+    warnings: list[str],
+) -> None:
+    """Using only some of the curves causes a warning, because it allows nothing which the setting forbids."""
+    from proconsul.net.curves import usable_curves  # Most agents need no ctypes.
+
+    unknown = [name for name in wanted if name not in CURVES]
+    refuse(
+        bool(unknown), key, f"tls_ecdh_curves: unsupported curve {', '.join(unknown)}",
+        f"Use some of {', '.join(CURVES)}",
+    )  # fmt: skip
+    if unknown:
+        return
+    usable = usable_curves(wanted)
+    missing = ", ".join(name for name in wanted if name not in usable)
+    reason = f"this Python with {ssl.OPENSSL_VERSION} cannot use {missing}"
+    refuse_here(
+        bool(missing) and not usable, key, f"tls_ecdh_curves: {reason}",
+        "Add X25519 or P-256, or use a Python with OpenSSL 3.5 or later",
+    )  # fmt: skip
+    if missing and usable:
+        warnings.append(f"{key}: only {', '.join(usable)} will be used, because {reason}")
 
 
 def serves_dataplanes(config: AgentConfig) -> bool:
@@ -241,3 +277,10 @@ def cipher_names(text: str) -> list[str]:
 def openssl_ciphers(text: str) -> str:
     """Returns OpenSSL's list for a valid setting; "" for its defaults."""
     return ":".join(OPENSSL_NAMES[name] for name in cipher_names(text))
+
+
+def curve_names(text: str) -> tuple[str, ...]:
+    """Returns each curve in a setting once. Names ignore case and dashes. Unknown ones are kept."""
+    known = {name.lower().replace("-", ""): name for name in CURVES}
+    names = (known.get(name.lower().replace("-", ""), name) for name in cipher_names(text))
+    return tuple(dict.fromkeys(names))

@@ -180,7 +180,7 @@ class _Rules:
         agent_ca.check(self.c, self._m, self.refuse)
         auto_encrypt.check(self.c, self.refuse)
         self._warnings.extend(auto_encrypt.warnings(self.c))
-        tls.check(self.c, self._m, self.refuse, self.refuse_here)
+        tls.check(self.c, self._m, self.refuse, self.refuse_here, self._warnings)
         tls.check_grpc(self.c, self._m, self.refuse, self._warnings)
 
     def federation(self) -> None:

@@ -17,7 +17,13 @@ from proconsul.domain.catalog.types import CONNECT_PROXY, PERMISSIVE
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTS_NAME
-from proconsul.domain.mesh.config_entries.extensions.scope import HTTP, TCP, scope_of
+from proconsul.domain.mesh.config_entries.extensions.scope import (
+    EXT_AUTHZ,
+    HTTP,
+    TCP,
+    has_gateway_authorizer,
+    scope_of,
+)
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     ALLOW,
     IntentionHTTPPermission,
@@ -96,10 +102,24 @@ class AccessRules:
         )
 
     def passes_guards(
-        self, service: str, proxy_type: str, call: SymbolicCall, *, is_http: bool
+        self,
+        service: str,
+        proxy_type: str,
+        call: SymbolicCall,
+        *,
+        is_http: bool,
+        authorization: bool | None = None,
     ) -> bool:
-        """Returns True if no extension in the proxy of this service or gateway rejects the call."""
-        for row in self._settings_of(service).envoy_extensions or ():
+        """Returns True if no extension in the proxy of this service or gateway rejects the call.
+
+        `authorization` is the `ExtAuthz` of the gateway's rule that takes it.
+        """
+        extensions = self._settings_of(service).envoy_extensions or ()
+        if authorization and not has_gateway_authorizer(extensions):
+            return False
+        for row in extensions:
+            if row.name == EXT_AUTHZ and authorization is False:
+                continue
             scope = scope_of(row.name, row.required, row.arguments)
             is_skipped = scope.skips_other_protocol and scope.protocol != (HTTP if is_http else TCP)
             applies = scope.is_guard and scope.proxy_type == proxy_type and not is_skipped

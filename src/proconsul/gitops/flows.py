@@ -144,8 +144,9 @@ class MeshTransition:
             own = [route for route in routes if name in gateways_of(route)]
             hosts = {host for route in own for host in _hosts_of(route)}
             hosts |= {row.hostname.lower() or ANY_HOST for row in listeners}
-            has_jwt = any(entry.jwt_providers() for entry in gateways)
-            protecting = [route for route in own if has_jwt or route.jwt_providers()]
+            concerns_all = any(entry.jwt_providers() or entry.ext_authz for entry in gateways)
+            concerns_all |= any(map(_has_ext_authz, own))
+            protecting = [route for route in own if concerns_all or route.jwt_providers()]
             for host in sorted(hosts):
                 keys = common | self._keys_of_site(host, own, protecting)
                 yield self._flow(keys, partial(_bind_gateway, EdgeSite, name, host))
@@ -155,7 +156,7 @@ class MeshTransition:
             route for route in routes if any(hostname_covers(row, host) for row in _hosts_of(route))
         ]
         keys = self._keys_behind(name for route in serving for name in backends_of(route))
-        # A JWT at another host closes the routes to its service through other services' chains.
+        # A protected rule at another host closes the routes to its service through other services' chains.
         has_chains = any(
             entry.KIND in OF_CHAINS or (entry.KIND == kinds.SERVICE_DEFAULTS and entry.external_sni)
             for key in keys
@@ -276,3 +277,8 @@ def _lost(call: SymbolicCall, between: _Outcome, old: _Outcome, new: _Outcome) -
     kept = old(call)
     kept = kept and kept & new(call)
     return kept and kept - between(call)
+
+
+def _has_ext_authz(route: Any) -> bool:
+    rules = route.rules if route.KIND == kinds.HTTP_ROUTE else None
+    return any(rule.filters.ext_authz for rule in rules or ())

@@ -6,6 +6,9 @@ from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from functools import cached_property
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.gateway_policy import (
@@ -124,11 +127,10 @@ class EdgeSite:
         first = next((bound for bound in by_port[port] if bound.is_usable), None)
         if first is None or call.holds("TLS") != first.listener.tls.is_enabled:
             return set()
-        is_http = first.listener.protocol == "http"
-        if not self._rules.passes_guards(self._gateway, API_GATEWAY, call, is_http=is_http):
-            return set()
         request = SymbolicRequest(call)
-        if not is_http:
+        if first.listener.route_protocol != "http":
+            if not self._rules.passes_guards(self._gateway, API_GATEWAY, call, is_http=False):
+                return set()
             backends = (name for row in first.attachments for name in row.route.valid_backends)
             return {
                 name for backend in backends for name in self._backends.reached(backend, request)
@@ -143,6 +145,14 @@ class EdgeSite:
         return set(self._through(candidate, request)) if candidate.listener in usable else set()
 
     def _through(self, candidate: Candidate, request: SymbolicRequest) -> Iterator[str]:
+        if not self._rules.passes_guards(
+            self._gateway,
+            API_GATEWAY,
+            request.call,
+            is_http=True,
+            authorization=candidate.authorization,
+        ):
+            return
         required = required_token(candidate.listener, candidate.rule)
         if required and not self._rules.has_token(required, request.call):
             return
@@ -158,12 +168,12 @@ class EdgeSite:
 def _matching_candidate(
     candidates: Sequence[Candidate], request: SymbolicRequest
 ) -> Candidate | None:
-    """Returns None for status 404, which another spelling of a rule with a JWT gets, too (ADR 78)."""
+    """Returns None for status 404, which another spelling of a protected rule gets, too (ADR 78)."""
     for at, candidate in enumerate(candidates):
         if _rule_matches(candidate.match, request, in_any_spelling=False):
             services = protection.services_of(candidate)
             bypasses = (
-                protection.token_of(other) not in ("", protection.token_of(candidate))
+                protection.lacks_protection(candidate, other)
                 and not services.isdisjoint(protection.services_of(other))
                 and _rule_matches(other.match, request, in_any_spelling=True)
                 for other in candidates[:at]
@@ -186,7 +196,12 @@ def _rule_matches(match: HTTPMatch, request: SymbolicRequest, *, in_any_spelling
         and request.has_method(
             [match.method] if match.method else None, in_any_spelling=in_any_spelling
         )
-        and all(request.has_header(row, in_any_spelling=in_any_spelling) for row in conditions)
+        and all(
+            not request.has_header((place, replace(row, invert=UNSET)))
+            if row.invert
+            else request.has_header((place, row), in_any_spelling=in_any_spelling)
+            for place, row in conditions
+        )
     )
 
 

@@ -60,6 +60,8 @@ def _remedies(entry: c.ConfigEntry) -> Iterator[str]:
         case c.HTTPRouteConfigEntry() if any("*" in host for host in entry.hostnames or ()):
             yield f"move the wildcard in the Hostnames of {name} to a listener"
         case c.APIGatewayConfigEntry():
+            if entry.has_later_protocol:
+                yield f"change the protocols http2 and grpc in {name} to http"
             hostnames = {(row.port, row.hostname) for row in entry.listeners or ()}
             if len(dict(hostnames)) < len(hostnames):
                 yield f"give each Hostname of {name} a port of its own"
@@ -87,7 +89,7 @@ def _on_listeners(find_names: Callable[[ListenerBinding], Iterable[str]]) -> d.D
         f"{c.HTTP_ROUTE}/{name}"
         for binding in _bindings(findings)
         for bound in binding.listeners
-        if bound.listener.protocol == "http"
+        if bound.listener.route_protocol == "http"
         for name in find_names(bound)
     )
 
@@ -139,7 +141,8 @@ def _defeats_router(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
 
 
 def _has_tls_without_certificates(gateway: c.APIGatewayConfigEntry) -> bool:
-    return any(row.tls.is_enabled and not row.tls.certificates for row in gateway.listeners or ())
+    settings = (listener.tls for listener in gateway.effective_listeners())
+    return any(tls.is_enabled and not (tls.certificates or tls.sds_source) for tls in settings)
 
 
 def _has_several_certificates(gateway: c.APIGatewayConfigEntry) -> bool:
@@ -163,6 +166,11 @@ def _all_routes(bound: ListenerBinding) -> Iterator[str]:
 
 def _routes_with_hostnames(bound: ListenerBinding) -> Iterator[str]:
     return (each.route.entry.name for each in bound.attachments if each.hostnames != ("*",))
+
+
+def _routes_with_authorization(bound: ListenerBinding) -> Iterator[str]:
+    routes = (each.route for each in bound.attachments)
+    return (row.entry.name for row in routes if row.authorizations - {None})
 
 
 def _failing_routes(bound: ListenerBinding) -> Iterator[str]:
@@ -212,6 +220,14 @@ EDGE_DIFFERENCES = (
         _rules_where(edge_routes.may_have_no_weight),
     ),
     Difference("A rewrite replaces whole segments", _rules_where(edge_routes.rewrites_differently)),
+    Difference(
+        "An inverted condition also takes requests without the header",
+        _rules_where(edge_routes.inverts_a_value),
+    ),
+    Difference(
+        "ExtAuthz is enforced, and denies requests without an authorizer",
+        _on_listeners(_routes_with_authorization),
+    ),
     Difference("A backend's service-router applies", _routes_where(_has_router)),
     Difference(
         "Some routes cannot be combined with a backend's router",

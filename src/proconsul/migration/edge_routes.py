@@ -54,16 +54,22 @@ def rewrites_differently(rule: HTTPRouteRule) -> bool:
 def repeats_a_name(rule: HTTPRouteRule) -> bool:
     """Consul applies all conditions for a header or a parameter, and the specification only the first."""
     for match in _matches(rule):
-        headers = [header.name.lower() for header in match.headers or ()]
+        headers = [header.name.lower() for header in match.headers or () if not header.invert]
         parameters = [parameter.name for parameter in match.query or ()]
         if any(len(set(names)) < len(names) for names in (headers, parameters)):
             return True
     return False
 
 
+def inverts_a_value(rule: HTTPRouteRule) -> bool:
+    """Envoy's own inversion needs the header, although Consul's description does not say so."""
+    headers = (header for match in _matches(rule) for header in match.headers or ())
+    return any(header.invert and header.match != "present" for header in headers)
+
+
 def has_other_hostnames(listener: APIGatewayListener, route: HTTPRouteConfigEntry) -> bool:
     """Consul's `*.a.test` takes any name that ends with `a.test`, and it compares with case."""
-    if listener.protocol != "http" or not route.hostnames:
+    if listener.route_protocol != "http" or not route.hostnames:
         return False
     accepted = listener.hostname or ANY_HOST
     if accepted.startswith("*"):
@@ -131,8 +137,8 @@ def _may_cover(wider: HTTPPathMatch, narrower: HTTPPathMatch) -> bool:
 
 
 def _contradict(first: list[HTTPValueMatch] | None, second: list[HTTPValueMatch] | None) -> bool:
-    exact = {each.name: each.value for each in first or () if each.match == "exact"}
-    return any(
-        each.match == "exact" and exact.get(each.name, each.value) != each.value
-        for each in second or ()
+    ours, theirs = (
+        {each.name: each.value for each in rows or () if each.match == "exact" and not each.invert}
+        for rows in (first, second)
     )
+    return any(ours.get(name, value) != value for name, value in theirs.items())

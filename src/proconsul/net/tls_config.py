@@ -53,6 +53,8 @@ class TlsConfig(Section, frozen=True):
     min_version: str = Tls().min_version
     ciphers: str = ""
     """OpenSSL's list for TLS 1.2. "" means its default."""
+    curves: tuple[str, ...] = ()
+    """For the key exchange. Without any, OpenSSL's defaults apply."""
 
     @property
     def has_ca(self) -> bool:
@@ -245,11 +247,11 @@ def _build(config: TlsConfig, role: str, *, verify: bool) -> ssl.SSLContext:
     if verify and not config.ca_pems and role != "check":
         raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
     if role == "server":
-        context = trust.server_context(config.ca_pems, verify=verify)
+        context = trust.server_context(config.ca_pems, verify=verify, curves=config.curves)
         context.num_tickets = 0
     else:
         context = trust.client_context(
-            config.ca_pems or None, verify=verify, check_name=role == "check"
+            config.ca_pems or None, verify=verify, check_name=role == "check", curves=config.curves
         )
     try:
         context.minimum_version = VERSIONS[config.min_version]

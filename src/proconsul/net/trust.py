@@ -18,7 +18,7 @@ import os
 import re
 import ssl
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -47,10 +47,14 @@ _REASONS = {
 
 
 def client_context(
-    authorities: Iterable[str] | None = None, *, verify: bool = True, check_name: bool = True
+    authorities: Iterable[str] | None = None,
+    *,
+    verify: bool = True,
+    check_name: bool = True,
+    curves: Sequence[str] = (),
 ) -> ssl.SSLContext:
     """Returns a context for dialling that trusts these PEM bundles, or the system's for None."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = _with_curves(lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), curves)
     context.check_hostname = False
     if verify and check_name:
         require_matching_name(context)
@@ -60,13 +64,23 @@ def client_context(
     return context
 
 
-def server_context(authorities: Iterable[str], *, verify: bool) -> ssl.SSLContext:
+def server_context(
+    authorities: Iterable[str], *, verify: bool, curves: Sequence[str] = ()
+) -> ssl.SSLContext:
     """Returns a context for accepting. With `verify`, clients need a certificate under these bundles."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = _with_curves(lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), curves)
     if verify:
         context.verify_mode = ssl.CERT_REQUIRED
         _trust(context, authorities)
     return context
+
+
+def _with_curves(create: Callable[[], ssl.SSLContext], curves: Sequence[str]) -> ssl.SSLContext:
+    if not curves:
+        return create()
+    from proconsul.net.curves import new_context  # Most commands need no ctypes.
+
+    return new_context(create, curves)
 
 
 def _trust(context: ssl.SSLContext, authorities: Iterable[str]) -> None:

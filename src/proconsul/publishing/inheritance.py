@@ -12,11 +12,11 @@ from dataclasses import replace
 from proconsul.domain.mesh.config_entries import http_route as r
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.edge.hostnames import ANY_HOST, patterns_for
-from proconsul.domain.mesh.edge.open_paths import JWT, RATE_LIMIT, TURNED_OFF
+from proconsul.domain.mesh.edge.open_paths import AUTHORIZER, JWT, RATE_LIMIT, TURNED_OFF
 from proconsul.domain.mesh.edge.paths import normalize_path
 from proconsul.domain.mesh.spellings import fold_path
 from proconsul.publishing.changes import StoredEntries, foreign_entry
-from proconsul.publishing.listeners import HTTPS
+from proconsul.publishing.listeners import HTTPS, edge_gateway
 from proconsul.publishing.routes import (
     INHERITED,
     RouteOptions,
@@ -50,6 +50,7 @@ def with_protection(
 
     A setting is given in `options`, was given earlier, or is inherited. Only the first can remove one.
     """
+    _check_authorizer(route, stored)
     if (providers := options.jwt_providers) is not None:
         route = route._replace(jwt_providers=providers, jwt_origin="" if providers else TURNED_OFF)
     elif _inherits(route.jwt_origin, bool(route.jwt_providers)) and (
@@ -66,6 +67,18 @@ def with_protection(
     if _inherits(route.limit_origin, has_limit) and (limit := _wider_limit(route, stored)):
         return route._replace(limit_origin=INHERITED), replace(options, rate_limit=limit)
     return route, options
+
+
+def _check_authorizer(route: SiteRoute, stored: StoredEntries) -> None:
+    """Refuses a new path that would skip the authorizer which a wider rule demands."""
+    switch = edge_gateway(stored).ext_authz
+    if not switch or switch.enabled or stored.get(r.HTTPRouteConfigEntry, route.name):
+        return
+    for entry, rule in _wider_rules(route, AUTHORIZER, stored):
+        if rule.authorization():
+            raise foreign_entry(
+                entry, f"{route.url} cannot inherit its ExtAuthz. Add a rule for that path there"
+            )
 
 
 def _inherits(origin: str, has_value: bool) -> bool:

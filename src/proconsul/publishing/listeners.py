@@ -46,7 +46,7 @@ def check_listener(gateway: APIGatewayConfigEntry, hosts: Iterable[str]) -> None
         if listener.name != HTTPS:
             continue
         has_hosts = all(hostname_covers(listener_pattern(listener), host) for host in hosts)
-        if not (has_hosts and listener.protocol == "http" and listener.tls.certificates):
+        if not (has_hosts and listener.route_protocol == "http" and listener.tls.certificates):
             raise foreign_entry(
                 gateway, f"its listener {HTTPS} must serve HTTP with TLS for this host"
             )

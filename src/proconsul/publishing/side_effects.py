@@ -80,7 +80,9 @@ def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[
         *stored.all(kinds.TCPRouteConfigEntry),
     ]
     protected = [route for route in generated.values() if route.jwt_providers]
-    if not (protected or any(entry.jwt_providers() for entry in (gateway, *entries))):
+    rules = (rule for entry in routes.edge_routes(stored) for rule in entry.rules or ())
+    has_switch = gateway.ext_authz or any(rule.filters.ext_authz for rule in rules)
+    if not (protected or has_switch or any(entry.jwt_providers() for entry in (gateway, *entries))):
         return
     checked = (
         check_route(entry, route_referents(entry, stored.find, _ANY_DATACENTER))

@@ -143,7 +143,9 @@ async def _gateway_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -
     query = mesh.ConfigEntryQuery(kind=APIGatewayConfigEntry.KIND, name=name, **where)
     entry = (await call(methods.CONFIG_ENTRY_GET, query)).entry
     listeners = entry.listeners if isinstance(entry, APIGatewayConfigEntry) else None
-    return "http" if {listener.protocol for listener in listeners or ()} == {"http"} else "tcp"
+    return (
+        "http" if {listener.route_protocol for listener in listeners or ()} == {"http"} else "tcp"
+    )
 
 
 async def _service_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -> str:

@@ -46,6 +46,9 @@ class Tls(SettingGroup, frozen=True):
     ] = ""
     """IANA's names of the ECDHE suites for TLS 1.2, separated by commas. Those of TLS 1.3 are fixed. Default:
     OpenSSL's."""
+    ecdh_curves: Annotated[str, Setting("tls.defaults.tls_{}", debug="TLSECDHCurves")] = ""
+    """The curves for the key exchange, separated by commas: `X25519MLKEM768`, `X25519`, `P-256`, `P-384` or
+    `P-521`. The first needs OpenSSL 3.5, and is otherwise left out with a warning. Default: OpenSSL's."""
     verify_incoming: Annotated[bool, Setting(alias="verify_incoming")] = False
     """Requires a client certificate from the CA. The older spelling does not apply to gRPC."""
     verify_outgoing: Annotated[bool, Setting(alias="verify_outgoing")] = False

@@ -33,6 +33,9 @@ FEATURE_GATES = (
 TEMPLATES = "Expressions in query templates are not supported: use variables and Template.Regexp"
 JWT_SETTINGS = "Some settings of JWT providers are not supported: change them"
 PROXY_TLS_MODE = "MutualTLSMode in a registration is not supported: set it in service-defaults"
+ROUTE_CERTIFICATES = (
+    "Certificates in routes are not supported: give each Hostname a listener with TLS.SDS"
+)
 COLLECTOR = "The telemetry collector of HCP is not supported: use envoy_extra_stats_sinks_json"
 COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 
@@ -66,6 +69,7 @@ _FIELDS = {
     "localserviceports": NAMED_PORTS,
     "authmethodnamespace": NAMESPACES,
     "ai": "The roles and limits of AI services are not supported: remove the field AI",
+    "extproc": enterprise("External processors"),
 }
 """Fields of any struct, in lower case and without underscores."""
 

@@ -30,14 +30,15 @@ LEFT_OUT = {
     r".*\.Defaults\.Envoy\w+JSON": (
         "Envoy's JSON as the default of all upstreams, which would give them one port or destination"
     ),
-    r"ingress-gateway\.(TLS\..*|.*\.SDS\..*)": (
-        "`TLS` of a whole ingress gateway, which forbids plain callers, and `SDS`, which needs a server"
+    r"ingress-gateway\.TLS\..*|api-gateway\.TLS\.Enabled|.*\.SDS\..*": (
+        "`TLS` of a whole gateway where it forbids plain callers, and `SDS`, which needs a server"
     ),
     r"bound-api-gateway\..*|[\w-]+\.Status\..*": (
         "The statuses and bindings of API gateways, which the leader writes"
     ),
-    r"http-route\.Rules\.Services\.Filters\.(JWT|\w+Filter)\..*|.*\.Certificates\.SectionName": (
-        "The filters that a route's backend cannot have, and a certificate's `SectionName`"
+    r"http-route\.Rules\.Services\.Filters\.(JWT|ExtAuthz|\w+Filter)\..*|.*\.Certificates\.SectionName"
+    r"|http-route\..*\.Query\.Invert": (
+        "The filters that a route's backend cannot have, a query's `Invert` and a certificate's `SectionName`"
     ),
     r"tcp-route\.(Services|Parents)\.Name": (
         "The backend of a TCP route, whose connections end with it, and the gateway of that route"
@@ -72,6 +73,11 @@ _PASSIVE = {"PassiveHealthCheck": {
     "Interval": 7_000_000_000, "MaxFailures": 50, "EnforcingConsecutive5xx": 90,
     "MaxEjectionPercent": 40, "BaseEjectionTime": 8_000_000_000,
 }}  # fmt: skip
+LATER_PASSIVE = {"PassiveHealthCheck": _PASSIVE["PassiveHealthCheck"] | {
+    "Consecutive5xx": 60, "ConsecutiveGatewayFailure": 40, "EnforcingConsecutiveGatewayFailure": 90,
+}}  # fmt: skip
+LATER_LIMITS = _LIMITS | LATER_PASSIVE
+"""These have the fields that Consul 1.16 lacks, too."""
 _MODIFIERS = {"Add": {"x-added": "1"}, "Set": {"x-set": "1"}, "Remove": ["x-removed"]}
 _HEADERS = {"RequestHeaders": _MODIFIERS, "ResponseHeaders": _MODIFIERS}
 _TLS = {
@@ -79,6 +85,7 @@ _TLS = {
     "TLSMaxVersion": "TLSv1_2",
     "CipherSuites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"],
 }
+_CURVES = {"ECDHCurves": ["P-256", "X25519"]}
 _EXPOSE = {
     "Checks": True,
     "Paths": [
@@ -146,6 +153,7 @@ def _mesh() -> list[Change]:
         ["mesh"],
         ours_only=True,
         ValidateClusters=True,
+        TLS={"Incoming": _CURVES, "Outgoing": _CURVES},
         HTTP={"Incoming": {"RequestNormalization": normalization}},
     )
 
@@ -196,7 +204,10 @@ def _service_defaults() -> list[Change]:
         {"Name": "imported", "Peer": PEER},
     ]
     defaults = {"Defaults": upstream | {"Protocol": "tcp"}, "Overrides": overrides}
+    later = {"Limits": LATER_LIMITS, **LATER_PASSIVE}
+    ejection = {"Defaults": later, "Overrides": [{"Name": SPARE, **later}]}
     return [
+        Change("PassiveHealthCheck", _CALLERS, {"UpstreamConfig": ejection}, ours_only=True),
         *_each(
             ALL_SERVICES,
             **_META,
@@ -375,6 +386,12 @@ def _ingress_gateway() -> list[Change]:
     }
     return [
         *_each(["ingress"], **_META, Defaults=_LIMITS | _PASSIVE, Listeners=[*listeners(), added]),
+        Change(
+            "PassiveHealthCheck",
+            ["ingress"],
+            {"Defaults": LATER_PASSIVE, "Listeners": listeners(**LATER_PASSIVE)},
+            ours_only=True,
+        ),
         Change("Hosts", ["ingress"], {"Listeners": listeners(Hosts=[HOST, "more.example"])}),
         Change(
             "Services",

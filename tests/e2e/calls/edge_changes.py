@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.e2e.calls.clients import HOST, URL_PREFIX
-from tests.e2e.calls.config_changes import Change
+from tests.e2e.calls.config_changes import LATER_LIMITS, Change
 from tests.e2e.calls.entries import Fields
 from tests.e2e.edge_site import GATEWAY, listener
 
@@ -12,6 +12,7 @@ PORTS = {"db": 21081, "api": 21082, "rpc": 21083}
 _META = {"Meta": {"owner": "operations"}}
 _JWT = {"JWT": {"Providers": [{"Name": "issuer", "VerifyClaims": [{"Path": ["a"], "Value": "b"}]}]}}
 _HEADERS = {"Headers": [{"Add": {"x-added": "1"}, "Set": {"x-set": "1"}, "Remove": ["x-removed"]}]}
+_NO_AUTHORIZER = {"ExtAuthz": {"Enabled": False}}
 _REWRITE = {**_HEADERS, "URLRewrite": {"Path": "/other"}}
 
 
@@ -37,6 +38,11 @@ def _gateway() -> list[Change]:
         "MaxVersion": "TLSv1_2",
         "CipherSuites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"],
     }
+    inherited = {
+        "TLSMinVersion": "TLSv1_2",
+        "TLSMaxVersion": "TLSv1_3",
+        "CipherSuites": restricted["CipherSuites"],
+    }
     guarded = {"Hostname": "admin.example", "Default": _JWT, "Override": _JWT}
     added = listener("admin", PORTS["api"], {"Name": "second"}, **guarded)
     versions = {
@@ -44,6 +50,7 @@ def _gateway() -> list[Change]:
         "files": _listeners({"Kind": "file-system-certificate", "Name": "files"}),
         "another certificate": _listeners({"Name": "second"}),
         "settings": {**_listeners(TLS=restricted, Hostname=HOST, MaxRequestHeadersKB=80), **_META},
+        "defaults": {**_listeners(), "TLS": inherited, "Defaults": LATER_LIMITS, **_NO_AUTHORIZER},
         "a listener on the same port": {"Listeners": [*_listeners()["Listeners"], added]},
     }
     return [Change(title, [GATEWAY], fields) for title, fields in versions.items()]
@@ -53,15 +60,16 @@ def _http_route() -> list[Change]:
     retries = {"NumRetries": 2, "RetryOn": ["reset"], "RetryOnStatusCodes": [502]}
     filters = {
         **_REWRITE,
+        **_NO_AUTHORIZER,
         "RetryFilter": {**retries, "RetryOnConnectFailure": True},
         "TimeoutFilter": {"RequestTimeout": 10**12, "IdleTimeout": 10**12},
     }
     backend = {"Name": "api", "Weight": 3, "Filters": _REWRITE, "ResponseFilters": _HEADERS}
     prefix = [{"Path": {"Match": "prefix", "Value": URL_PREFIX}}]
     filtered = _route("api", Matches=prefix, Filters=filters, ResponseFilters=_HEADERS)
-    filtered["Rules"][0]["Services"] = [backend]
+    filtered["Rules"][0]["Services"] = [backend | {"Limits": LATER_LIMITS}]
     value = [{"Match": "exact", "Name": "admin", "Value": "1"}]
-    admin = [{"Method": "PUT", "Headers": value, "Query": value}]
+    admin = [{"Method": "PUT", "Headers": [value[0] | {"Invert": True}], "Query": value}]
     return [
         Change("a new backend", ["api"], _route("api", "canary")),
         Change("weights", ["api"], _route("api", "api", "canary")),
@@ -95,7 +103,12 @@ EDGE_BASELINE = {
 EDGE_CHANGES = {
     "api-gateway": _gateway(),
     "http-route": _http_route(),
-    "tcp-route": [Change("Parents", ["db"], {**_TCP_ROUTE, **_parents(""), **_META})],
+    "tcp-route": [
+        Change("Parents", ["db"], {**_TCP_ROUTE, **_parents(""), **_META}),
+        Change(
+            "Limits", ["db"], {**_TCP_ROUTE, "Services": [{"Name": "db", "Limits": LATER_LIMITS}]}
+        ),
+    ],
     "gateway-policy": [Change("all fields", [GATEWAY], _GATEWAY_POLICY)],
     "route-policy": [Change("all fields", ["api", "rpc"], _ROUTE_POLICY)],
 }

@@ -28,8 +28,12 @@ NOT_SENT = {
     "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
     "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",
     "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
+    "Gateway.Defaults", "Backend.Limits", "Limits.PassiveHealthCheck", "TLS.ECDHCurves",
+    "Outliers.Consecutive5xx", "Outliers.ConsecutiveGatewayFailure",
+    "Outliers.EnforcingConsecutiveGatewayFailure",
     # The gateway is sent without listeners instead.
-    "Filters.JWT", "Listener.Default", "Listener.Override",
+    "Filters.JWT", "Listener.Default", "Listener.Override", "Gateway.TLS", "ListenerTLS.SDS",
+    "Gateway.ExtAuthz", "Filters.ExtAuthz", "HeaderMatch.Invert", "QueryMatch.Invert",
     # Only the agent that has the registration uses these.
     "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
 }  # fmt: skip

@@ -71,16 +71,19 @@ OPTIONS = {
     "mesh-destinations-only": Option(mesh={"TransparentProxy.MeshDestinationsOnly": True}),
     "validate-clusters": Option(mesh={"ValidateClusters": True}),
     "incoming-tls": Option(
+        {"tls.defaults.tls_ecdh_curves": "X25519,P-256"},
         mesh={
+            "TLS.Incoming.ECDHCurves": ["X25519", "P-256"],
             "TLS.Incoming.TLSMinVersion": "TLSv1_3",
             "TLS.Incoming.TLSMaxVersion": "TLSv1_3",
-        }
+        },
     ),
     "outgoing-tls": Option(
         mesh={
             "TLS.Outgoing.TLSMinVersion": "TLSv1_2",
             "TLS.Outgoing.TLSMaxVersion": "TLSv1_3",
             "TLS.Outgoing.CipherSuites": _SUITES,
+            "TLS.Outgoing.ECDHCurves": ["X25519", "P-256", "P-384"],
         }
     ),
     "sanitize-client-cert": Option(mesh={"HTTP.SanitizeXForwardedClientCert": True}),

@@ -19,6 +19,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.server.operator import admission
 from proconsul.util.errors import ProconsulError
+from tests.support.edge_entries import gateway, listener
 from tests.support.single_server import call, error_of, leading_server
 
 TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2", "id": "s2", "dc": "dc1"}
@@ -119,3 +120,13 @@ async def test_no_deletion_of_a_secondarys_exports_reaches_a_server_that_would_r
         entry = from_map({"Kind": "exported-services", "Name": "default"})
         error = await error_of(server, "ConfigEntry.Delete", datacenter="dc2", entry=entry)
         assert "nothing was written to dc2" in error
+
+
+async def test_a_later_protocol_or_field_of_a_gateway_is_refused_beside_consul() -> None:
+    async with leading_server() as server:
+        server.context.replicas.joining = parse_server("s2", "::1", TAGS | {"build": "1.16.4:"})
+        for written, error in (
+            (gateway(listener("a", 80, Protocol="grpc")), "knows no listeners with the Protocol"),
+            (gateway() | {"ExtAuthz": {"Enabled": False}}, "ExtAuthz: replace the server s2"),
+        ):
+            assert error in await error_of(server, "ConfigEntry.Apply", entry=from_map(written))

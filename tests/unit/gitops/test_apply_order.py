@@ -160,6 +160,21 @@ async def test_an_authorizer_stays_until_the_intention_replaces_it(desk: Desk) -
     assert order[0] == "Change the service-intentions web"
 
 
+async def test_a_path_opts_in_to_the_authorizer_before_the_gateway_turns_it_off(desk: Desk) -> None:
+    extension = authorizer("127.0.0.1:1")
+    extension["Arguments"]["ProxyType"] = "api-gateway"
+    guard = entry("service-defaults", "edge", EnvoyExtensions=[extension])
+    base = [protocol("web"), intentions("web", edge="allow"), guard, http_route("a")]
+    before = gateway(), http_route("z", rule("web", prefix="/admin"))
+    opting_in = http_route(
+        "z", rule("web", prefix="/admin", Filters={"ExtAuthz": {"Enabled": True}})
+    )
+    await desk.order(*base, *before)
+    order = await desk.order(*base, gateway() | {"ExtAuthz": {"Enabled": False}}, opting_in)
+    assert order == ["Change the http-route z", "Change the api-gateway edge"]
+    assert await desk.order(*base, *before) == order[::-1]
+
+
 async def test_rules_that_are_too_varied_to_compare_are_refused(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:

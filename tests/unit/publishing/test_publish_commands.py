@@ -19,6 +19,7 @@ from proconsul.publishing.planner import plan_withdrawal
 from proconsul.testing.agent import DevAgent, running_agent
 from proconsul.util.command_errors import CommandError
 from tests.support.certs import TestAuthority
+from tests.support.edge_entries import listener
 from tests.support.edge_routes import route, rule, token_of
 
 # In this order, no entry is needed by a later one.
@@ -265,6 +266,16 @@ def test_a_path_inherits_from_an_operators_wildcard_but_never_without_its_claims
     assert "cannot inherit its claims" in operator.refused(f"{line} /admin/x")
     operator.run(f"{line} /staff/x")
     assert _protection(operator, "staff~x") == (True, 0)
+
+
+def test_a_path_is_not_published_without_the_authorizer_of_a_wider_one(operator: Operator) -> None:
+    _open_site(operator)
+    listeners = [listener("https", 443, "a.shop.test")]
+    operator.write("api-gateway", "edge", Listeners=listeners, ExtAuthz={"Enabled": False})
+    admin = rule("/admin", "web", ExtAuthz={"Enabled": True})
+    operator.write("http-route", "own", **route("own", admin, Hostnames=["a.shop.test"]))
+    line = f"publish web -host a.shop.test {operator.files('a.shop.test')} -path /admin/x"
+    assert "cannot inherit its ExtAuthz" in operator.refused(line)
 
 
 def test_an_operators_narrower_route_is_reported_whichever_comes_first(

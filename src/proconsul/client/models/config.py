@@ -16,7 +16,10 @@ class APIGatewayConfigEntry(Model):
 
     kind: str = json_field("Kind")
     name: str = json_field("Name")
+    tls: models.GatewayTLSConfig | None = json_field("TLS")
     listeners: list[models.APIGatewayListener] = json_field("Listeners")
+    defaults: models.UpstreamLimits | None = json_field("Defaults")
+    ext_authz: models.ExtAuthzSwitch | None = json_field("ExtAuthz")
     meta: dict[str, str] = json_field("Meta")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
@@ -46,6 +49,7 @@ class APIGatewayTLSConfiguration(Model):
     """An object of `config.put` and other operations."""
 
     certificates: list[models.ResourceReference] = json_field("Certificates")
+    sds: models.GatewayTLSSDSConfig | None = json_field("SDS")
     max_version: str = json_field("MaxVersion")
     min_version: str = json_field("MinVersion")
     cipher_suites: list[str] = json_field("CipherSuites")
@@ -145,6 +149,12 @@ class ExportedServicesConfigEntry(Model):
     modify_index: int = json_field("ModifyIndex")
 
 
+class ExtAuthzSwitch(Model):
+    """An object of `config.put` and other operations."""
+
+    enabled: bool | None = json_field("Enabled")
+
+
 class FileSystemCertificateConfigEntry(Model):
     """An object of `config.put` and other operations."""
 
@@ -207,6 +217,7 @@ class HTTPFilters(Model):
     retry_filter: models.RetryFilter | None = json_field("RetryFilter")
     timeout_filter: models.TimeoutFilter | None = json_field("TimeoutFilter")
     jwt: models.IntentionJWTRequirement | None = json_field("JWT")
+    ext_authz: models.ExtAuthzSwitch | None = json_field("ExtAuthz")
 
 
 class HTTPHeaderModifiers(Model):
@@ -269,6 +280,7 @@ class HTTPService(Model):
     weight: int = json_field("Weight")
     filters: models.HTTPFilters = json_field("Filters")
     response_filters: models.HTTPResponseFilters | None = json_field("ResponseFilters")
+    limits: models.UpstreamLimits | None = json_field("Limits")
 
 
 class HTTPValueMatch(Model):
@@ -277,6 +289,7 @@ class HTTPValueMatch(Model):
     match: str = json_field("Match")
     name: str = json_field("Name")
     value: str = json_field("Value")
+    invert: bool | None = json_field("Invert")
 
 
 class HashPolicy(Model):
@@ -511,6 +524,11 @@ class PassiveHealthCheck(Model):
     interval: Any = json_field("Interval")
     max_failures: int = json_field("MaxFailures")
     enforcing_consecutive_5xx: int | None = json_field("EnforcingConsecutive5xx")
+    enforcing_consecutive_gateway_failure: int | None = json_field(
+        "EnforcingConsecutiveGatewayFailure"
+    )
+    consecutive_5xx: int | None = json_field("Consecutive5xx")
+    consecutive_gateway_failure: int | None = json_field("ConsecutiveGatewayFailure")
     max_ejection_percent: int | None = json_field("MaxEjectionPercent")
     base_ejection_time: Any = json_field("BaseEjectionTime")
 
@@ -887,6 +905,7 @@ class TCPService(Model):
     """An object of `config.put` and other operations."""
 
     name: str = json_field("Name")
+    limits: models.UpstreamLimits | None = json_field("Limits")
 
 
 class TerminatingGatewayConfigEntry(Model):
@@ -913,6 +932,7 @@ class TlsOptions(Model):
     tls_min_version: str = json_field("TLSMinVersion")
     tls_max_version: str = json_field("TLSMaxVersion")
     cipher_suites: list[str] = json_field("CipherSuites")
+    ecdh_curves: list[str] = json_field("ECDHCurves")
 
 
 class TransparentProxyMeshConfig(Model):
@@ -940,6 +960,7 @@ class UpstreamLimits(Model):
     max_connections: int | None = json_field("MaxConnections")
     max_pending_requests: int | None = json_field("MaxPendingRequests")
     max_concurrent_requests: int | None = json_field("MaxConcurrentRequests")
+    passive_health_check: models.PassiveHealthCheck | None = json_field("PassiveHealthCheck")
 
 
 class UpstreamSettings(Model):

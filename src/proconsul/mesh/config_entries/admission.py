@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.acl.filtering import require
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.gateway_policy import (
@@ -127,7 +128,12 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
         yield
 
 
-def require_certificate_support(context: ServerContext, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if a server would misread a gateway's certificate."""
-    if isinstance(entry, c.APIGatewayConfigEntry) and entry.certificates(c.FILE_SYSTEM_CERTIFICATE):
+def require_listener_support(context: ServerContext, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if a server would misread a gateway's certificate or protocol."""
+    if not isinstance(entry, c.APIGatewayConfigEntry):
+        return
+    if entry.certificates(c.FILE_SYSTEM_CERTIFICATE):
         require_kind(context, c.FILE_SYSTEM_CERTIFICATE)
+    if entry.has_later_protocol:
+        consequence = "knows no listeners with the Protocol http2 or grpc"
+        refuse(context.replicas.refusal_anywhere(Capability.MESH_SCHEMA_2_1, consequence))

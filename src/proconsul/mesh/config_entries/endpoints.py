@@ -31,8 +31,8 @@ from proconsul.mesh.config_entries.admission import (
     check_chain_sizes,
     check_derived_rows,
     check_ingress_policy,
-    require_certificate_support,
     require_for_entries,
+    require_listener_support,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.denials import write_denied
@@ -96,7 +96,7 @@ class ConfigEntries:
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
         require_datacenter_support(context, entry)
-        require_certificate_support(context, entry)
+        require_listener_support(context, entry)
         check_ingress_policy(context.store, entry)
         check_derived_rows(context.store, entry)
         if self._is_stored(self.refuse_unreadable(request)):

@@ -12,6 +12,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.codec.unknown_fields import decode_whole, encode_whole
+from proconsul.domain.consul_gateways import gateways_for_consul
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -20,7 +21,7 @@ from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
 from proconsul.domain.mesh.config_entries.resolve import Find, resolve
-from proconsul.domain.mesh.edge.readers import gateways_for_consul, with_gateways
+from proconsul.domain.mesh.edge.readers import with_gateways
 from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.mesh.config_entries.denials import read_denied
 from proconsul.mesh.config_entries.transition import content

@@ -57,8 +57,12 @@ def default_ejection(
 def outlier_detection(default: Ejection, check: Settings, *, is_peer: bool) -> OutlierDetection:
     """Returns the default, unless `check` is a `PassiveHealthCheck`, which means what it does in Consul."""
     detection = OutlierDetection()
-    if failures := check.number("max_failures"):
+    if failures := check.number("consecutive_5xx") or check.number("max_failures"):
         detection.consecutive_5xx.value = failures
+    if failures := check.number("consecutive_gateway_failure"):
+        detection.consecutive_gateway_failure.value = failures
+    if percent := check.number("enforcing_consecutive_gateway_failure"):
+        detection.enforcing_consecutive_gateway_failure.value = min(percent, 100)
     if interval_s := check.seconds("interval"):
         detection.interval.CopyFrom(clusters.duration(interval_s))
     if base_s := check.seconds("base_ejection_time"):

@@ -25,8 +25,8 @@ from msgspec import Struct
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX
-from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry, MeshHttpConfig
-from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry, MeshHttpConfig, MeshTlsConfig
+from proconsul.domain.mesh.config_entries.tls_options import HYBRID_CURVE, TlsOptions
 from proconsul.mesh.envoy import clusters, relays, tls, tunnels
 from proconsul.mesh.envoy.access_logs import access_log
 from proconsul.mesh.envoy.assembly import Assembly, Part
@@ -46,6 +46,7 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.settings import Settings
 
 Tracing = HttpConnectionManager.Tracing
+_HYBRID_ENVOY_MIN = (1, 34)
 _KEEPALIVE = {
     "envoy_gateway_remote_tcp_keepalive_time": (clusters.TCP_KEEPIDLE, 32767),
     "envoy_gateway_remote_tcp_keepalive_interval": (clusters.TCP_KEEPINTVL, 32767),
@@ -57,8 +58,10 @@ _KEEPALIVE = {
 class ProxyOptions(Struct, frozen=True):
     """The defaults change no resource."""
 
-    incoming_tls: TlsOptions | None = None
-    outgoing_tls: TlsOptions | None = None
+    incoming_tls: TlsOptions = TlsOptions()
+    outgoing_tls: TlsOptions = TlsOptions()
+    unknown_curves: tuple[str, ...] = ()
+    """The curves of the mesh that this Envoy lacks."""
     http: MeshHttpConfig | None = None
     validates_clusters: bool = False
     headers_kb_max: int = 0
@@ -69,7 +72,9 @@ class ProxyOptions(Struct, frozen=True):
     """Values of socket options, by their numbers."""
 
     @classmethod
-    def of(cls, service: NodeService, mesh: MeshConfigEntry) -> ProxyOptions:
+    def of(
+        cls, service: NodeService, mesh: MeshConfigEntry, envoy_version: tuple[int, ...] = ()
+    ) -> ProxyOptions:
         proxy = service.proxy
         settings = Settings(service.proxy.config)
         keepalive = None
@@ -79,9 +84,12 @@ class ProxyOptions(Struct, frozen=True):
                 for key, (option, highest) in _KEEPALIVE.items()
                 if (value := settings.number(key))
             }
+        incoming, outgoing = (mesh.tls or MeshTlsConfig()).directions()
+        is_old = () < envoy_version < _HYBRID_ENVOY_MIN
         return cls(
-            incoming_tls=mesh.tls.incoming if mesh.tls else None,
-            outgoing_tls=mesh.tls.outgoing if mesh.tls else None,
+            incoming_tls=incoming,
+            outgoing_tls=outgoing,
+            unknown_curves=(HYBRID_CURVE,) if is_old and incoming.ecdh_curves else (),
             http=mesh.http,
             validates_clusters=mesh.validate_clusters,
             headers_kb_max=min(settings.number("max_request_headers_kb") or 0, HEADERS_KB_MAX),
@@ -133,8 +141,8 @@ def _listener(resource: XdsResource, options: ProxyOptions) -> XdsResource:
         is_from_mesh = False
         for context in edit_configs([chain.transport_socket], DownstreamTlsContext):
             is_from_mesh = tls.is_mutual(context)
-            if is_from_mesh and options.incoming_tls:
-                tls.restrict(context, options.incoming_tls)
+            if is_from_mesh:
+                tls.restrict(context, options.incoming_tls, options.unknown_curves)
         for manager in edit_configs(chain.filters, HttpConnectionManager):
             _set_fetch_timeout(manager.rds.config_source, options)
             if options.headers_kb_max:
@@ -191,8 +199,10 @@ def _cluster(resource: XdsResource, options: ProxyOptions) -> Part:
     cluster = Cluster.FromString(resource.body)
     matches = (match.transport_socket for match in cluster.transport_socket_matches)
     for context in edit_configs([cluster.transport_socket, *matches], UpstreamTlsContext):
-        if tls.is_mutual(context) and options.outgoing_tls:
-            tls.restrict(context, options.outgoing_tls)
+        if tls.is_mutual(context):
+            tls.restrict_caller(
+                context, options.outgoing_tls, options.incoming_tls, options.unknown_curves
+            )
     for option in cluster.upstream_bind_config.socket_options:
         if option.level == clusters.IPPROTO_TCP and options.keepalive:
             option.int_value = options.keepalive.get(option.name, option.int_value)

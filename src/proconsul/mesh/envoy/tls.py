@@ -7,7 +7,7 @@ neither, and closes no connection. Unlike Consul 1.8, a caller checks which serv
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from envoy.config.core.v3.base_pb2 import DataSource, TransportSocket
@@ -20,9 +20,15 @@ from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 i
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.ca.anchors import Cutoffs
-from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayTLSConfiguration
+from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig, GatewayTLSSDSConfig
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
-from proconsul.domain.mesh.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
+from proconsul.domain.mesh.config_entries.tls_options import (
+    CIPHER_SUITES,
+    HYBRID_CURVE,
+    TLS_VERSIONS,
+    TlsOptions,
+)
 from proconsul.mesh.envoy.assembly import Part
 from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.external_target import ExternalCredentials
@@ -166,23 +172,26 @@ def accepting_external(
     restrict(context, wanted.options)
     if source.cert_resource:
         secret = context.common_tls_context.tls_certificate_sds_secret_configs[0]
-        secret.name = source.cert_resource
-        server = secret.sds_config.api_config_source
-        server.api_type = server.GRPC
-        server.transport_api_version = V3
-        server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
+        secret.CopyFrom(_operator_sds(source))
     return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
 def accepting_clients(
-    gateway: str, shown: Sequence[str], options: TlsOptions, alpn: Sequence[str]
+    gateway: str, shown: Sequence[str], wanted: APIGatewayTLSConfiguration, alpn: Sequence[str]
 ) -> TransportSocket:
-    """Returns the socket of an API gateway, which shows one of these secrets, or else its own leaf."""
+    """Returns the socket of an API gateway.
+
+    It shows the certificate from the operator's SDS server, one of these secrets, or else its own leaf.
+    """
     context = tls_pb2.DownstreamTlsContext()
     common = context.common_tls_context
     common.alpn_protocols.extend(alpn)
-    common.tls_certificate_sds_secret_configs.extend(map(_sds, shown or [_leaf_secret(gateway)]))
-    restrict(context, options)
+    configs = common.tls_certificate_sds_secret_configs
+    if source := wanted.sds_source:
+        configs.append(_operator_sds(source))
+    else:
+        configs.extend(map(_sds, shown or [_leaf_secret(gateway)]))
+    restrict(context, wanted.options)
     return TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
@@ -281,8 +290,11 @@ def is_mutual(context: TlsContext) -> bool:
     return peers.HasField("validation_context_sds_secret_config")
 
 
-def restrict(context: TlsContext, options: TlsOptions) -> None:
-    """Sets the versions and cipher suites in the TLS context of a listener or a cluster."""
+def restrict(context: TlsContext, options: TlsOptions, unknown_curves: Container[str] = ()) -> None:
+    """Sets the versions, cipher suites and curves in the TLS context of a listener or a cluster.
+
+    Raises ValueError if all curves are unknown. Envoy would refuse the resource, and keep its old rules.
+    """
     parameters = context.common_tls_context.tls_params
     version_of = parameters.TlsProtocol.Value
     if options.tls_min_version in TLS_VERSIONS:
@@ -291,6 +303,28 @@ def restrict(context: TlsContext, options: TlsOptions) -> None:
         parameters.tls_maximum_protocol_version = version_of(options.tls_max_version)
     suites = dict.fromkeys(options.cipher_suites or ())
     parameters.cipher_suites.extend(CIPHER_SUITES[suite] for suite in suites)
+    if curves := dict.fromkeys(options.ecdh_curves or ()):
+        parameters.ecdh_curves[:] = [curve for curve in curves if curve not in unknown_curves]
+        if not parameters.ecdh_curves:
+            raise ValueError("this Envoy knows none of the ECDHCurves: upgrade it, or add X25519")
+
+
+def restrict_caller(
+    context: tls_pb2.UpstreamTlsContext,
+    outgoing: TlsOptions,
+    incoming: TlsOptions,
+    unknown_curves: Container[str],
+) -> None:
+    """Restricts a context from `calling`, and keeps `awaits_application` if the curves allow that.
+
+    They do not if the sides share only one, or agree on the hybrid curve, whose key Envoy always sends.
+    """
+    curves = context.common_tls_context.tls_params.ecdh_curves
+    awaits_application = bool(curves)
+    restrict(context, outgoing, unknown_curves)
+    selected = next((curve for curve in incoming.ecdh_curves or () if curve in curves), None)
+    if awaits_application and selected != HYBRID_CURVE:
+        curves[:] = sorted(curves, key=lambda curve: curve == selected)
 
 
 def _common(service: str, alpn: Sequence[str]) -> tls_pb2.CommonTlsContext:
@@ -311,6 +345,15 @@ def _callers_secret(peer: str) -> str:
 
 def _sds(name: str) -> secret_pb2.SdsSecretConfig:
     return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
+
+
+def _operator_sds(source: GatewayTLSSDSConfig) -> secret_pb2.SdsSecretConfig:
+    secret = secret_pb2.SdsSecretConfig(name=source.cert_resource)
+    server = secret.sds_config.api_config_source
+    server.api_type = server.GRPC
+    server.transport_api_version = V3
+    server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
+    return secret
 
 
 def _socket(

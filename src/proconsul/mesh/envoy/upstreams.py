@@ -360,10 +360,11 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         pools.keep_connections(cluster, wanted.protocol, wanted.pool)
     else:
         clusters.renew_connections(cluster, wanted.protocol)
-    check = settings.block("passive_health_check")
+    limits = settings.block("limits")
+    check = Settings([owner.block("passive_health_check").values for owner in (limits, settings)])
     detection = outlier_detection(wanted.ejection, check, is_peer=bool(wanted.peer))
     cluster.outlier_detection.CopyFrom(detection)
-    clusters.set_limits(cluster, settings.block("limits"))
+    clusters.set_limits(cluster, limits)
     resources = clusters.with_endpoints(cluster, priorities, wait_s=wanted.endpoints_wait_s)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]

@@ -146,11 +146,11 @@ async def _certificate(query: ProxyQuery, kind: str, name: str) -> ConfigEntry:
 
 
 async def _gateway_entry(query: ProxyQuery, gateway: str) -> APIGatewayConfigEntry:
-    """Returns the gateway's listeners. Without an entry, it has none."""
+    """Returns only the gateway's settings. Without an entry, it has no listeners."""
     stored = await entry_queries.entry(query, API_GATEWAY, gateway)
     # The store ignores the case of a name, but ACLs do not.
     if isinstance(stored, APIGatewayConfigEntry) and stored.name == gateway:
-        return APIGatewayConfigEntry(name=gateway, listeners=stored.listeners)
+        return replace(stored, meta=None, status=EntryStatus(), create_index=0, modify_index=0)
     return APIGatewayConfigEntry(name=gateway)
 
 

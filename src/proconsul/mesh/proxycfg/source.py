@@ -115,7 +115,7 @@ def _collect(
         from proconsul.mesh.proxycfg.extensions import plan_extensions
 
         plan = yield from plan_extensions(proxy, service, central, agent, inputs)
-    return snapshot, ProxyOptions.of(proxy, mesh), plan
+    return snapshot, ProxyOptions.of(proxy, mesh, inputs.envoy_version), plan
 
 
 def _represented(proxy: NodeService) -> str:

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple
 
 from proconsul.acl.filtering import readable_services, sees_service
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.consul_gateways import GATEWAY_ENTRIES, gateways_for_consul
 from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE, SERVICE_INTENTIONS
-from proconsul.domain.mesh.edge.readers import GATEWAY_ENTRIES, gateways_for_consul, with_gateways
+from proconsul.domain.mesh.edge.readers import with_gateways
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows

@@ -15,7 +15,6 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryRequest,
@@ -90,19 +89,6 @@ def test_an_entry_that_envoy_would_reject_or_ignore_is_refused(
 def test_the_empty_fields_that_consul_k8s_2_0_always_sends_are_accepted() -> None:
     assert entry(GATEWAY | {"TLS": {"Enabled": False}}) == entry(GATEWAY)
     assert entry(route(Filters={"ExtProc": None, "ExtAuthz": None})) == entry(route())
-
-
-@pytest.mark.parametrize("body", [
-    GATEWAY | {"TLS": {"Enabled": True}},
-    GATEWAY | {"TLS": {"Enabled": False, "TLSMinVersion": "TLSv1_3"}},
-    GATEWAY | {"ExtAuthz": {"Enabled": False}},
-    gateway({"TLS": {"SDS": {"ClusterName": "sds", "CertResource": "shop"}}}),
-    route(Filters={"ExtAuthz": {"Enabled": True}}),
-    route(Filters={"ExtProc": [{"Mode": "disabled"}]}),
-])  # fmt: skip
-def test_a_setting_of_consul_2_0_is_refused_instead_of_ignored(body: dict[str, Any]) -> None:
-    with pytest.raises(ConfigEntryError, match="invalid config key"):
-        entry(body)
 
 
 def test_hosts_may_be_wildcards_and_share_a_port() -> None:

@@ -152,6 +152,15 @@ NO_JWT_PROVIDER = Cause(
     "A route or a listener names a `jwt-provider` that does not exist, so its tokens are refused.",
     investigate(f"write that jwt-provider, or correct the name. {_READ}"),
 )
+NO_AUTHORIZER = Cause(
+    "edge-authorizer-missing",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "A route or its gateway enables `ExtAuthz`, but the gateway has no external authorizer.",
+    investigate(
+        "add builtin/ext-authz with the ProxyType api-gateway to the service-defaults of the gateway"
+    ),
+)
 NEEDS_JWT = Cause(
     "edge-jwt-required",
     Component.CONFIGURATION,

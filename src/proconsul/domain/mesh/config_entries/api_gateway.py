@@ -21,6 +21,7 @@ from proconsul.domain.mesh.config_entries.certificates import (
     FILE_SYSTEM_CERTIFICATE,
     INLINE_CERTIFICATE,
 )
+from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig, GatewayTLSSDSConfig
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTRequirement,
     provider_names,
@@ -39,6 +40,7 @@ from proconsul.domain.mesh.config_entries.status import (
     with_default_kind,
 )
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.domain.mesh.config_entries.upstream_config import BackendLimits
 from proconsul.util.goquote import go_quote as quote
 
 API_GATEWAY = "api-gateway"
@@ -46,6 +48,8 @@ BOUND_API_GATEWAY = "bound-api-gateway"
 LISTENERS_MAX = 256
 HEADERS_KB_MAX = 8192
 """Envoy refuses a listener with a higher limit."""
+LATER_PROTOCOLS = ("http2", "grpc")
+"""Listeners with these serve the same as those with `http`. Consul 1.16 and release 0.2.0 lack them."""
 _PORT_MAX = 65535
 _LISTENER_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 
@@ -54,6 +58,9 @@ class APIGatewayTLSConfiguration(GoStruct, frozen=True, gc=False):
     """The certificates of a listener, and what it accepts from clients."""
 
     certificates: list[ResourceReference] | None = None
+    sds: Annotated[Later[GatewayTLSSDSConfig], Capability.MESH_SCHEMA_2_1] = field(
+        default=UNSET, name="SDS"
+    )
     max_version: Annotated[str, Alias("tls_max_version")] = ""
     min_version: Annotated[str, Alias("tls_min_version")] = ""
     cipher_suites: list[str] | None = None
@@ -61,7 +68,45 @@ class APIGatewayTLSConfiguration(GoStruct, frozen=True, gc=False):
     @property
     def is_enabled(self) -> bool:
         """True if any field is set. consul-k8s omits a certificate whose secret is missing."""
-        return any((self.certificates, self.min_version, self.max_version, self.cipher_suites))
+        has_sds = bool(self.sds) and self.sds != GatewayTLSSDSConfig()
+        return (
+            bool(self.certificates)
+            or has_sds
+            or any((self.min_version, self.max_version, self.cipher_suites))
+        )
+
+    @property
+    def options(self) -> TlsOptions:
+        """The versions and cipher suites."""
+        return TlsOptions(self.min_version, self.max_version, self.cipher_suites)
+
+    @property
+    def sds_source(self) -> GatewayTLSSDSConfig | None:
+        """`sds`, if it is complete and the listener has no other certificates."""
+        sds = self.sds
+        is_used = sds and sds.cluster_name and sds.cert_resource and not self.certificates
+        return sds if sds and is_used else None
+
+    def with_defaults(self, defaults: GatewayTLSConfig) -> Self:
+        """Returns the settings with the gateway's. Only `Enabled` and a `CertResource` turn TLS on."""
+        if not (self.is_enabled or defaults.enabled or defaults.source.cert_resource):
+            return self
+        own = GatewayTLSConfig(
+            sds=self.sds,
+            tls_min_version=self.min_version,
+            tls_max_version=self.max_version,
+            cipher_suites=self.cipher_suites,
+        )
+        merged = defaults.overridden(own)
+        options = merged.options
+        inherits_sds = not self.certificates and merged.source.cert_resource
+        return replace(
+            self,
+            sds=merged.sds if inherits_sds else self.sds,
+            min_version=options.tls_min_version or "TLS_AUTO",
+            max_version=options.tls_max_version,
+            cipher_suites=options.cipher_suites,
+        )
 
     def problems(self) -> Iterator[str]:
         """Yields error messages. A certificate need not exist yet."""
@@ -74,7 +119,20 @@ class APIGatewayTLSConfiguration(GoStruct, frozen=True, gc=False):
             if not certificate.name:
                 yield "certificate reference must have a name"
             yield from name_problems("the Name of a certificate", certificate.name)
-        yield from TlsOptions(self.min_version, self.max_version, self.cipher_suites).problems()
+        if self.sds and self.sds != GatewayTLSSDSConfig() and not self.sds_source:
+            yield "TLS.SDS needs ClusterName and CertResource, and a listener without Certificates"
+        yield from self.options.problems()
+
+
+class ExtAuthzSwitch(GoStruct, frozen=True, gc=False):
+    """Whether requests are put to the gateway's external authorizers. A valid one has `enabled`."""
+
+    enabled: bool | None = None
+
+    def problems(self) -> Iterator[str]:
+        """Consul takes an empty block for false, which an operator would not expect."""
+        if self.enabled is None:
+            yield "ExtAuthz.Enabled is required: set it to true or false"
 
 
 class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
@@ -84,7 +142,7 @@ class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
 
 
 class APIGatewayListener(GoStruct, frozen=True, gc=False):
-    """A port of the gateway. `protocol` is "http" or "tcp"."""
+    """A port of the gateway. `protocol` is "http", "http2", "grpc" or "tcp"."""
 
     name: str = ""
     hostname: str = ""
@@ -96,6 +154,11 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     max_request_headers_kb: Annotated[Later[Uint32], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )
+
+    @property
+    def route_protocol(self) -> str:
+        """The protocol of the routes that it takes. For a valid listener, it is "http" or "tcp"."""
+        return "http" if self.protocol in LATER_PROTOCOLS else self.protocol
 
     def normalize(self) -> Self:
         """Returns the listener with its protocol in lower case, and with the kinds of its certificates."""
@@ -111,8 +174,11 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     def problems(self) -> Iterator[str]:
         """Yields the error messages that do not depend on other listeners."""
         where = f"listener {quote(self.name)}"
-        if self.protocol not in ("http", "tcp"):
-            yield f"unsupported listener protocol {quote(self.protocol)}, must be one of 'tcp', or 'http'"
+        if self.route_protocol not in ("http", "tcp"):
+            yield (
+                f"unsupported listener protocol {quote(self.protocol)}, must be one of 'tcp', 'http', "
+                "'http2', or 'grpc'"
+            )
         if self.protocol == "tcp" and self.hostname:
             yield "hostname specification is not supported when using TCP"
         if not 0 < self.port <= _PORT_MAX:
@@ -130,7 +196,7 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     def can_share_port(self, other: APIGatewayListener) -> bool:
         """Returns True if one socket can serve both listeners, and tell their requests apart."""
         return (
-            self.protocol == other.protocol == "http"
+            self.route_protocol == other.route_protocol == "http"
             and self.hostname.lower() != other.hostname.lower()
             and self.tls.is_enabled == other.tls.is_enabled
             and (self.max_request_headers_kb or 0) == (other.max_request_headers_kb or 0)
@@ -143,18 +209,40 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
     KIND = API_GATEWAY
     NEEDS = Capability.SCHEMA_1_16
 
+    tls: Annotated[Later[GatewayTLSConfig], Capability.MESH_SCHEMA_2_1, Tag.BY_VALUE] = UNSET
     listeners: Annotated[list[APIGatewayListener] | None, Tag.KEEP_EMPTY] = None
+    defaults: BackendLimits = UNSET
+    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
+
+    @property
+    def has_later_protocol(self) -> bool:
+        """True if a listener has one of `LATER_PROTOCOLS`."""
+        return any(listener.protocol in LATER_PROTOCOLS for listener in self.listeners or ())
+
+    def effective_listeners(self) -> list[APIGatewayListener]:
+        """Returns the listeners with the TLS settings that they inherit."""
+        listeners = self.listeners or []
+        if not (defaults := self.tls):
+            return listeners
+        return [replace(row, tls=row.tls.with_defaults(defaults)) for row in listeners]
 
     @override
     def normalize(self) -> Self:
         listeners = self.listeners and [listener.normalize() for listener in self.listeners]
-        return replace(super().normalize(), listeners=listeners)
+        tls = UNSET if self.tls == GatewayTLSConfig() else self.tls  # Go always sends the block.
+        return replace(super().normalize(), tls=tls, listeners=listeners)
 
     @override
     def problems(self) -> Iterator[str]:
         yield from name_problems("Name", self.name)
         yield from super().problems()
-        listeners = self.listeners or []
+        defaults = self.tls or GatewayTLSConfig()
+        yield from (f"TLS: {problem}" for problem in defaults.options.problems())
+        if self.defaults:
+            yield from (f"Defaults: {problem}" for problem in self.defaults.problems())
+        if self.ext_authz:
+            yield from self.ext_authz.problems()
+        listeners = self.effective_listeners()
         if not listeners:
             yield "api gateway must have at least one listener"
         if len(listeners) > LISTENERS_MAX:
@@ -169,6 +257,11 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
                 )
         for listener in listeners:
             yield from listener.problems()
+            if defaults.enabled and not (listener.tls.certificates or listener.tls.sds_source):
+                yield (
+                    f"TLS.Enabled applies to all listeners, so give {quote(listener.name)} Certificates "
+                    "or SDS, or remove Enabled"
+                )
 
     def certificates(self, kind: str) -> set[str]:
         """Returns the names of the certificates of one kind that the listeners refer to."""

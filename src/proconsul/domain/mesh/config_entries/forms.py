@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.golang.weak_decode import kind_name, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.util import unsupported
 
@@ -38,9 +38,6 @@ def from_map(raw: Any) -> c.ConfigEntry:
     kind = raw["Kind"] if "Kind" in raw else raw["kind"]
     if not isinstance(kind, str):
         raise ConfigEntryError("Kind value in payload is not a string")
-    if kind == API_GATEWAY and raw.get("TLS") == {"Enabled": False}:
-        # The Go client of Consul 2.0 always sends this zero value of a field that we lack.
-        raw = raw | {"TLS": None}
     entry, unused = weak_decode(raw, type(make(kind, "")))
     problems = [_invalid_key(key) for key in unused if key not in _SET_BY_SERVERS]
     if problems:
@@ -51,6 +48,8 @@ def from_map(raw: Any) -> c.ConfigEntry:
 def _invalid_key(path: str) -> str:
     is_policy = path.startswith("Failover[") and path.lower().endswith("].policy")
     reason = unsupported.explain_field("FailoverPolicy" if is_policy else path.rpartition(".")[2])
+    if re.fullmatch(r"(?i)(Rules\[\d+\]\.)?Services\[\d+\]\.TLS", path):
+        reason = unsupported.ROUTE_CERTIFICATES
     if reason in {unsupported.NAMESPACES, unsupported.PARTITIONS}:
         reason = reason.lower()  # as in Consul
     return f'invalid config key "{path}"' + (reason and f", {reason}")

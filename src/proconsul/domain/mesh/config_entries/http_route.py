@@ -13,7 +13,11 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.codec.json_view import View
 from proconsul.domain.fields import Later, Tag, ToJson
-from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, parent_problems
+from proconsul.domain.mesh.config_entries.api_gateway import (
+    API_GATEWAY,
+    ExtAuthzSwitch,
+    parent_problems,
+)
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
 from proconsul.domain.mesh.config_entries.http_route_checks import rule_problems, size_problems
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -30,6 +34,7 @@ from proconsul.domain.mesh.config_entries.status import (
     ResourceReference,
     with_default_kind,
 )
+from proconsul.domain.mesh.config_entries.upstream_config import BackendLimits
 
 HTTP_ROUTE = "http-route"
 
@@ -47,6 +52,8 @@ class HTTPValueMatch(GoStruct, frozen=True, gc=False):
     match: str = ""
     name: str = ""
     value: str = ""
+    invert: Annotated[Later[bool], Capability.MESH_SCHEMA_2_1] = UNSET
+    """Only for headers. Unless `match` is "present", a missing header then counts as empty."""
 
 
 class HTTPMatch(GoStruct, frozen=True, gc=False):
@@ -103,6 +110,7 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
     jwt: Annotated[Later[IntentionJWTRequirement], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="JWT"
     )
+    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
 
 
 class HTTPResponseFilters(GoStruct, frozen=True, gc=False):
@@ -118,6 +126,7 @@ class HTTPService(GoStruct, frozen=True, gc=False):
     weight: Int64 = 1
     filters: HTTPFilters = HTTPFilters()
     response_filters: Annotated[Later[HTTPResponseFilters], Capability.SCHEMA_1_22] = UNSET
+    limits: BackendLimits = UNSET
 
 
 class HTTPRouteRule(GoStruct, frozen=True, gc=False):
@@ -127,6 +136,14 @@ class HTTPRouteRule(GoStruct, frozen=True, gc=False):
     response_filters: Annotated[Later[HTTPResponseFilters], Capability.SCHEMA_1_22] = UNSET
     matches: list[HTTPMatch] | None = None
     services: list[HTTPService] | None = None
+
+    def authorization(self, default: bool | None = None) -> bool | None:
+        """Returns True if the rule demands an authorizer, False if it skips all, and otherwise None.
+
+        `default` is the gateway's setting. With None, requests are put to the authorizers that exist.
+        """
+        own = self.filters.ext_authz.enabled if self.filters.ext_authz else None
+        return default if own is None else own
 
     def normalize(self) -> Self:
         """Gives the services equal weights if all have 0, which Go sends for an omitted weight."""

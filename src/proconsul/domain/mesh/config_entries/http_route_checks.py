@@ -77,6 +77,10 @@ def _service_problems(where: str, service: HTTPService) -> Iterator[str]:
     filters = service.filters
     if filters.retry_filter or filters.timeout_filter or filters.jwt:
         yield f"{where}, RetryFilter, TimeoutFilter and JWT apply to a whole rule: move them to its Filters"
+    if filters.ext_authz:
+        yield f"{where}, ExtAuthz applies to a whole rule: move it to its Filters"
+    if service.limits:
+        yield from (f"{where}, Limits, {problem}" for problem in service.limits.problems())
     yield from _filter_problems(where, service)
 
 
@@ -85,6 +89,8 @@ def _match_problems(where: str, match: HTTPMatch) -> Iterator[str]:
         yield f"{where}, Method contains an invalid method {quote(match.method)}: use {', '.join(METHODS)}"
     for at, parameter in enumerate(match.query or ()):
         yield from _value_problems(f"{where}, Query[{at}]", parameter, _QUERY_MATCHES)
+        if parameter.invert:
+            yield f"{where}, Query[{at}], Invert applies only to Headers: add a rule for the other values"
     for at, header in enumerate(match.headers or ()):
         yield from _value_problems(f"{where}, Headers[{at}]", header, _HEADER_MATCHES)
         if not MATCHED_HEADER.fullmatch(header.name):
@@ -140,6 +146,8 @@ def _request_problems(where: str, filters: HTTPFilters) -> Iterator[str]:
             if not _TIMEOUT_NS_MIN <= timeout_ns <= _TIMEOUT_NS_MAX:
                 yield f'{where}, TimeoutFilter, a timeout must be between "1ms" and "8760h"'
     yield from jwt_problems(f"{where}, JWT", filters.jwt or None)
+    if filters.ext_authz:
+        yield from (f"{where}, {problem}" for problem in filters.ext_authz.problems())
 
 
 def _retry_problems(where: str, retry: RetryFilter) -> Iterator[str]:

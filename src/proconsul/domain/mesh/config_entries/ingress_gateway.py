@@ -22,8 +22,7 @@ from proconsul.domain.mesh.config_entries.ingress_tls import (
 from proconsul.domain.mesh.config_entries.service_router import Uint32
 from proconsul.domain.mesh.config_entries.upstream_config import (
     PassiveHealthCheck,
-    UpstreamLimits,
-    as_config,
+    gateway_upstream_config,
 )
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -87,16 +86,7 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     def upstream_config(self, service: IngressService) -> dict[str, Any]:
         """Returns the limits and the passive health check of a service, as an upstream's `config`."""
-        limits: dict[str, Any] = {}
-        check: dict[str, Any] = {}
-        for level in (self.defaults or IngressServiceConfig(), service):
-            limits |= {
-                name: limit
-                for name in UpstreamLimits.__struct_fields__
-                if (limit := getattr(level, name))
-            }
-            check |= as_config(level.passive_health_check or PassiveHealthCheck())
-        return {"limits": limits, "passive_health_check": check} if limits or check else {}
+        return gateway_upstream_config(self.defaults or IngressServiceConfig(), service)
 
     @override
     def normalize(self) -> Self:

@@ -34,6 +34,12 @@ class MeshTlsConfig(GoStruct, frozen=True, gc=False):
     incoming: TlsOptions | None = None
     outgoing: TlsOptions | None = None
 
+    def directions(self) -> tuple[TlsOptions, TlsOptions]:
+        """Returns the incoming and the outgoing options. Either both have curves, or neither has."""
+        incoming = self.incoming or TlsOptions()
+        outgoing = self.outgoing or TlsOptions()
+        return incoming.facing(outgoing), outgoing.facing(incoming)
+
 
 class RequestNormalization(GoStruct, frozen=True, gc=False):
     """How a request is rewritten before intentions are checked. The actions have Envoy's names."""
@@ -110,8 +116,10 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
         for direction, options in (("incoming", tls.incoming), ("outgoing", tls.outgoing)):
             for problem in options.problems() if options else ():
                 yield f"error in {direction} TLS configuration: {problem}"
-        if not (tls.incoming or TlsOptions()).overlaps(tls.outgoing or TlsOptions()):
+        incoming, outgoing = tls.directions()
+        if not incoming.overlaps(outgoing):
             yield "TLS.Incoming and TLS.Outgoing need a version and a cipher suite in common"
+        yield from incoming.curve_problems(outgoing)
         if self.http is not None and self.http.normalization is not None:
             yield from self.http.normalization.problems()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Annotated, Self
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -20,6 +21,7 @@ from proconsul.domain.mesh.config_entries.status import (
     ResourceReference,
     with_default_kind,
 )
+from proconsul.domain.mesh.config_entries.upstream_config import BackendLimits
 
 TCP_ROUTE = "tcp-route"
 
@@ -28,6 +30,7 @@ class TCPService(GoStruct, frozen=True, gc=False):
     """The backend of a route."""
 
     name: str = ""
+    limits: BackendLimits = UNSET
 
 
 class TCPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
@@ -52,3 +55,5 @@ class TCPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
         yield from super().problems()
         for service in self.services or ():
             yield from name_problems("Service[0], Name", service.name)
+            if service.limits:
+                yield from (f"Service[0], Limits, {row}" for row in service.limits.problems())

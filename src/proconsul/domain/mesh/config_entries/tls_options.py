@@ -1,11 +1,16 @@
-"""The versions and cipher suites of TLS that config entries may ask of Envoy (`types/tls.go`)."""
+"""The versions, cipher suites and curves of TLS that config entries may ask of Envoy (`types/tls.go`)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Annotated, Self
 
+from msgspec import UNSET, field
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Later, Tag
 from proconsul.util.goquote import go_quote as quote
 
 TLS_VERSIONS = ("TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")
@@ -21,6 +26,12 @@ CIPHER_SUITES = {
     for iana, envoy in (_AES | {"CHACHA20_POLY1305_SHA256": "CHACHA20-POLY1305"}).items()
 } | {f"TLS_RSA_WITH_{iana}": envoy for iana, envoy in _AES.items()}
 """Envoy's name of each cipher suite, by IANA's."""
+HYBRID_CURVE = "X25519MLKEM768"
+"""The post-quantum key exchange. It needs TLS 1.3."""
+CURVES = (HYBRID_CURVE, "X25519", "P-256", "P-384", "P-521")
+_USUAL_CURVES = ("X25519", "P-256")
+"""Every Envoy accepts these by default."""
+_LEAF_CURVE = "P-256"
 
 
 class TlsOptions(GoStruct, frozen=True, gc=False):
@@ -31,6 +42,9 @@ class TlsOptions(GoStruct, frozen=True, gc=False):
     tls_min_version: str = ""
     tls_max_version: str = ""
     cipher_suites: list[str] | None = None
+    ecdh_curves: Annotated[Later[list[str]], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE] = field(
+        default=UNSET, name="ECDHCurves"
+    )
 
     def problems(self) -> Iterator[str]:
         for version in (self.tls_min_version, self.tls_max_version):
@@ -48,6 +62,28 @@ class TlsOptions(GoStruct, frozen=True, gc=False):
             if suite not in CIPHER_SUITES:
                 known = ", ".join(CIPHER_SUITES)
                 yield f"no matching Envoy TLS cipher suite found for {quote(suite)}, use one of {known}"
+        for curve in self.ecdh_curves or ():
+            if curve not in CURVES:
+                yield f"ECDHCurves has the unknown curve {quote(curve)}, use some of {', '.join(CURVES)}"
+        if self.ecdh_curves and low < "TLSv1_2":
+            yield "ECDHCurves needs a TLSMinVersion of TLSv1_2 or later"
+
+    def facing(self, other: TlsOptions) -> Self:
+        """Returns the options with the curves of the other side and the usual ones, if they have none."""
+        if self.ecdh_curves or not other.ecdh_curves:
+            return self
+        return replace(self, ecdh_curves=[*other.ecdh_curves, *_USUAL_CURVES])
+
+    def curve_problems(self, outgoing: TlsOptions) -> Iterator[str]:
+        """Yields why a caller with `outgoing` could not agree on a curve with these incoming options."""
+        offered = outgoing.ecdh_curves or _USUAL_CURVES
+        shared = set(self.ecdh_curves or _USUAL_CURVES).intersection(offered)
+        has_tls_1_3 = self._versions()[1] == outgoing._versions()[1] == "TLSv1_3"
+        if not shared:
+            yield "TLS.Incoming and TLS.Outgoing need one of their ECDHCurves in common"
+        # In TLS 1.2, the caller's list also has to contain the curve of the certificate.
+        elif not has_tls_1_3 and (shared == {HYBRID_CURVE} or _LEAF_CURVE not in offered):
+            yield f"without TLSv1_3, add {_LEAF_CURVE} to the ECDHCurves"
 
     def overlaps(self, other: TlsOptions) -> bool:
         """Returns False if two valid options share no version, or need a cipher suite and share none."""

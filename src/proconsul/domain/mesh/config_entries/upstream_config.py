@@ -6,19 +6,28 @@ Proxies never see these structs. The servers convert them to the free-form `conf
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Self
+from typing import Annotated, Any, Self, TypeAlias
 
 from msgspec import UNSET, field
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.fields import Later, Tag, declared_fields
 from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.domain.mesh.config_entries.service_router import Uint32
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
 EXACT_BALANCE = "exact_balance"
+LIMITS = ("max_connections", "max_pending_requests", "max_concurrent_requests")
+_PERCENTAGES = (
+    "enforcing_consecutive_5xx",
+    "enforcing_consecutive_gateway_failure",
+    "max_ejection_percent",
+)
+_LaterCount: TypeAlias = Annotated[Later[Uint32], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE]
 
 
 def as_config(struct: GoStruct) -> dict[str, Any]:
@@ -26,29 +35,28 @@ def as_config(struct: GoStruct) -> dict[str, Any]:
     return {
         member.config_name: as_config(value) if isinstance(value, GoStruct) else value
         for member in declared_fields(type(struct))
-        if (value := getattr(struct, member.name)) != member.default and member.name != "peer"
+        if (value := getattr(struct, member.name)) not in (None, member.default)
+        and member.name != "peer"
     }
+
+
+def gateway_upstream_config(*levels: GoStruct) -> dict[str, Any]:
+    """Returns the `config` of a gateway's upstream, from structs with the fields of `UpstreamLimits`.
+
+    Later levels override earlier ones, field by field. A limit of 0 is not set.
+    """
+    limits: dict[str, Any] = {}
+    check: dict[str, Any] = {}
+    for level in map(as_config, levels):
+        limits |= {name: level[name] for name in LIMITS if level.get(name)}
+        check |= level.get("passive_health_check", {})
+    return {"limits": limits, "passive_health_check": check} if limits or check else {}
 
 
 def balance_problems(key: str, value: str) -> Iterator[str]:
     """Yields an error unless `value` is a way to spread connections over Envoy's threads."""
     if value not in ("", EXACT_BALANCE):
         yield f'invalid value for {key}: {quote(value)}, use "{EXACT_BALANCE}" or leave it out'
-
-
-class UpstreamLimits(GoStruct, frozen=True, gc=False):
-    """The circuit breakers of a cluster. 0 is a limit, too."""
-
-    FIELD_TAGS = Tag.OMIT_EMPTY
-
-    max_connections: Int64 | None = None
-    max_pending_requests: Int64 | None = None
-    max_concurrent_requests: Int64 | None = None
-
-    def problems(self) -> Iterator[str]:
-        for key, limit in as_config(self).items():
-            if limit < 0:
-                yield f"{key.replace('_', ' ')} cannot be negative"
 
 
 class PassiveHealthCheck(GoStruct, frozen=True, gc=False):
@@ -59,6 +67,9 @@ class PassiveHealthCheck(GoStruct, frozen=True, gc=False):
     interval_ns: Int64 = 0
     max_failures: Uint64 = 0
     enforcing_consecutive_5xx: Uint64 | None = None
+    enforcing_consecutive_gateway_failure: _LaterCount = UNSET
+    consecutive_5xx: _LaterCount = UNSET
+    consecutive_gateway_failure: _LaterCount = UNSET
     max_ejection_percent: Uint64 | None = None
     base_ejection_time_ns: Int64 | None = None
 
@@ -66,8 +77,33 @@ class PassiveHealthCheck(GoStruct, frozen=True, gc=False):
         for key, value in as_config(self).items():
             if value < 0:
                 yield f"passive health check {key} cannot be negative"
-            if value > 100 and key in ("enforcing_consecutive_5xx", "max_ejection_percent"):
+            if value > 100 and key in _PERCENTAGES:
                 yield f"passive health check {key} must be a percentage between 0 and 100"
+
+
+class UpstreamLimits(GoStruct, frozen=True, gc=False):
+    """The circuit breakers of a cluster. For a sidecar, 0 is a limit, too."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    max_connections: Int64 | None = None
+    max_pending_requests: Int64 | None = None
+    max_concurrent_requests: Int64 | None = None
+    passive_health_check: Annotated[
+        Later[PassiveHealthCheck], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE
+    ] = UNSET
+
+    def problems(self) -> Iterator[str]:
+        for key in LIMITS:
+            if (getattr(self, key) or 0) < 0:
+                yield f"{key.replace('_', ' ')} cannot be negative"
+        yield from (self.passive_health_check or PassiveHealthCheck()).problems()
+
+
+BackendLimits: TypeAlias = Annotated[
+    Later[UpstreamLimits], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE
+]
+"""The limits that an API gateway or a route gives to backends. Default: `UNSET`."""
 
 
 class UpstreamSettings(GoStruct, frozen=True, gc=False):

@@ -8,7 +8,7 @@ in Consul's terms, and `precedence` orders the routes of one listener.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,
@@ -56,6 +56,14 @@ class CheckedRoute:
     missing_jwt_providers: frozenset[str]
     """They verify no token."""
     conflicts: tuple[RouterConflict, ...] = ()
+    default_authorization: bool | None = None
+    """The `ExtAuthz.Enabled` of the gateway to which it is bound."""
+
+    @property
+    def authorizations(self) -> set[bool | None]:
+        """The results of `HTTPRouteRule.authorization` for its rules."""
+        rules = self.entry.rules if isinstance(self.entry, HTTPRouteConfigEntry) else None
+        return {rule.authorization(self.default_authorization) for rule in rules or ()}
 
     @property
     def valid_backends(self) -> list[str]:
@@ -100,7 +108,8 @@ class ListenerBinding:
     @property
     def lacks_certificate(self) -> bool:
         """True if the listener has TLS, and none of its certificates exists."""
-        return self.listener.tls.is_enabled and not self.certificates
+        tls = self.listener.tls
+        return tls.is_enabled and not (self.certificates or tls.sds_source)
 
     @property
     def is_usable(self) -> bool:
@@ -139,11 +148,19 @@ def bind_checked(
     gateway: APIGatewayConfigEntry, routes: Iterable[CheckedRoute], referents: Referents
 ) -> GatewayBinding:
     """Binds a gateway to routes that the caller has already checked."""
-    attachable = [route for route in routes if route.can_attach]
+    checked = list(routes)
+    if switch := gateway.ext_authz:
+        checked = [replace(route, default_authorization=switch.enabled) for route in checked]
+    attachable = [route for route in checked if route.can_attach]
+    invalid = [route for route in checked if not route.can_attach]
+    own = (route for route in attachable if gateway.name in gateways_of(route.entry))
+    if invalid and any(False in route.authorizations for route in own):
+        # As with a JWT, their requests must not reach a wider rule that skips the authorizer.
+        attachable += (route for route in invalid if route.authorizations - {False})
     attachable.sort(key=lambda route: route.entry.name)
     listeners = (
         _bind_listener(gateway.name, listener, attachable, referents)
-        for listener in gateway.listeners or ()
+        for listener in gateway.effective_listeners()
     )
     return GatewayBinding(gateway, tuple(listeners))
 
@@ -192,7 +209,7 @@ def selects(parent: ResourceReference, gateway: str, listener: APIGatewayListene
 
 def shared_hostnames(listener: APIGatewayListener, route: RouteEntry) -> tuple[str, ...]:
     """Returns the sorted intersection of their hostnames. It is empty if their protocols differ."""
-    if listener.protocol != LISTENER_PROTOCOLS[route.KIND]:
+    if listener.route_protocol != LISTENER_PROTOCOLS[route.KIND]:
         return ()
     accepted = listener_pattern(listener)
     if isinstance(route, TCPRouteConfigEntry) or not route.hostnames:

@@ -139,7 +139,7 @@ def _find_obstacle(
     listeners = [
         listener
         for listener in gateway.listeners or ()
-        if selects(parent, gateway.name, listener) and listener.protocol == protocol
+        if selects(parent, gateway.name, listener) and listener.route_protocol == protocol
     ]
     if not listeners:
         named = f" named {quote(parent.section_name)}" if parent.section_name else ""

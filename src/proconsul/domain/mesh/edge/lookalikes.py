@@ -1,7 +1,8 @@
-"""Extends the JWT and the rate limit of a rule to other spellings of its requests (ADR 78).
+"""Extends the JWT, the authorizer and the rate limit of a rule to other spellings of its requests (ADR 78).
 
 Rules match as written, so `/ADMIN` goes to a wider rule than `/admin`. That rule counts the request
 towards the limit of `/admin`. It cannot also demand the token, so the request gets 404 if one is needed.
+The same holds for an authorizer that the wider rule skips.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Self
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from proconsul.domain.mesh import spellings
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
@@ -57,14 +58,20 @@ def with_lookalikes(table: RouteTable, limited: Container[str] = ()) -> RouteTab
 def _protect(candidates: Sequence[Candidate], limited: Container[str]) -> Iterator[Candidate]:
     rules = [_Rule.of(position, row, limited) for position, row in enumerate(candidates)]
     restricted = [rule for rule in rules if rule.token or rule.limit]
+    guarded = [
+        rule for rule in rules if rule.token or rule.limit or not rule.candidate.skips_authorizer
+    ]
     refused: set[int] = set()
     for rule in rules:
         limits: list[SharedLimit] = []
         ambiguous: dict[HTTPValueMatch, _Rule] = {}
-        for other in _bypassed_by(rule, restricted):
+        skips = rule.candidate.skips_authorizer
+        for other in _bypassed_by(rule, guarded if skips else restricted):
             is_earlier = other.position < rule.position
             match = other.candidate.match
-            needs_refusal = other.token not in ("", rule.token)
+            needs_refusal = other.token not in ("", rule.token) or (
+                skips and not other.candidate.skips_authorizer
+            )
             if other.limit not in ("", rule.limit):
                 # Envoy selects a bucket by headers, which include neither the bare path nor a parameter.
                 if is_earlier and not _expressions(match) and match.path.match != "regex":
@@ -107,6 +114,24 @@ def _ambiguities(rule: _Rule, later: _Rule) -> Iterator[HTTPValueMatch]:
         yield _UNUSUAL
     if names := [row.name for row in match.query or () if row.match != "present"]:
         yield _target(spellings.repeated_parameters(names))
+    for header in match.headers or ():
+        if header.invert:
+            yield from _excluded_spellings(structs.replace(header, invert=UNSET))
+
+
+def _excluded_spellings(header: HTTPValueMatch) -> Iterator[HTTPValueMatch]:
+    """Yields conditions for the other spellings of the requests that an inverted condition excludes."""
+    if header.name == ":path" and header.match in ("exact", "prefix"):
+        path = header.value.partition("?")[0]
+        yield _target(spellings.path_spellings(path, is_prefix=header.match == "prefix"))
+    elif header.name == ":path":
+        yield _UNUSUAL
+    elif header.name == ":method" and header.match == "exact":
+        yield HTTPValueMatch("regex", ":method", spellings.method_spellings([header.value]))
+    elif (host := _any_host_spelling(header)) != header:
+        yield host
+    for twin in spellings.header_twins(header.name):
+        yield structs.replace(header, name=twin)
 
 
 def _names_spelling(rule: _Rule, restricted: _Rule) -> bool:
@@ -145,11 +170,14 @@ def _expressions(match: HTTPMatch) -> list[HTTPValueMatch]:
 
 
 def _with_twins(headers: list[HTTPValueMatch]) -> Iterator[list[HTTPValueMatch]]:
-    """Yields alternative conditions. One twin suffices, because all combinations would be too many."""
+    """Yields alternative conditions. One twin suffices, because all combinations would be too many.
+
+    An inverted condition makes an exception from the restriction, so it covers only its own spelling.
+    """
     yield headers
-    unambiguous = [row for row in headers if not spellings.header_twins(row.name)]
+    unambiguous = [row for row in headers if row.invert or not spellings.header_twins(row.name)]
     for header in headers:
-        for twin in spellings.header_twins(header.name):
+        for twin in () if header.invert else spellings.header_twins(header.name):
             yield [*unambiguous, structs.replace(header, name=twin)]
 
 
@@ -171,7 +199,8 @@ def _target(pattern: str) -> HTTPValueMatch:
 
 
 def _any_host_spelling(header: HTTPValueMatch) -> HTTPValueMatch:
-    if header.name not in spellings.HOST_HEADERS or header.match in ("regex", "present"):
+    is_literal = header.match not in ("regex", "present")
+    if header.name not in spellings.HOST_HEADERS or header.invert or not is_literal:
         return header
     pattern = spellings.host_spellings(header.match, header.value)
     return HTTPValueMatch("regex", header.name, pattern)

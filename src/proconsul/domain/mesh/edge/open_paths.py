@@ -1,4 +1,4 @@
-"""Finds the rules that take a part of a protected path, but lack its JWT or its rate limit (ADR 73).
+"""Finds the rules that take a part of a protected path, but lack its protection (ADR 73).
 
 A gateway applies only the rule that takes a request, as Consul and the Gateway API do. `services publish`
 copies the protection to narrower paths. For other routes, this module causes a warning.
@@ -22,10 +22,11 @@ JWT = "jwt-provider"
 RATE_LIMIT = "rate-limit"
 """The keys in a route's metadata for the origin of these settings. A given value has no such key."""
 TURNED_OFF = "none"
+AUTHORIZER = "ExtAuthz"
 
 
 class OpenPath(NamedTuple):
-    """A route that lacks a `setting`, `JWT` or `RATE_LIMIT`, of the route named `wider`."""
+    """A route that lacks a `setting`, `JWT`, `RATE_LIMIT` or `AUTHORIZER`, of the route named `wider`."""
 
     route: RouteEntry
     wider: str
@@ -34,6 +35,11 @@ class OpenPath(NamedTuple):
     @property
     def predicate(self) -> str:
         """Completes a sentence about the route. It names no path, since that may be a secret."""
+        if self.setting == AUTHORIZER:
+            return (
+                f"serves a part of a path of {self.wider} without its authorizer. If you intend that,"
+                " set ExtAuthz.Enabled = false in the rule's Filters"
+            )
         subject = "JWT" if self.setting == JWT else "rate limit"
         return (
             f"serves a part of a path of {self.wider} without its {subject}. If you intend that, set"
@@ -47,6 +53,8 @@ def open_paths(listeners: Sequence[ListenerBinding], limited: Container[str]) ->
         for candidates in route_table([bound]).values():
             yield from _lacking(JWT, lambda row: bool(token_of(row)), candidates)
             yield from _lacking(RATE_LIMIT, lambda row: row.route.entry.name in limited, candidates)
+            if any(row.authorization for row in candidates):
+                yield from _lacking(AUTHORIZER, lambda row: not row.skips_authorizer, candidates)
 
 
 class _LaterRules:
@@ -84,11 +92,17 @@ def _lacking(
         entry = candidate.route.entry
         if has_it(candidate):
             later.add(candidate)
-        elif (entry.meta or {}).get(setting) == TURNED_OFF:
+        elif _is_turned_off(setting, candidate):
             if candidate.match.path.match == "prefix":
                 later.add(candidate)
         elif bypassed := _bypassed(candidate, later, has_it):
             yield OpenPath(entry, bypassed.route.entry.name, setting)
+
+
+def _is_turned_off(setting: str, candidate: Candidate) -> bool:
+    if setting == AUTHORIZER:
+        return candidate.rule.authorization() is False
+    return (candidate.route.entry.meta or {}).get(setting) == TURNED_OFF
 
 
 def _bypassed(

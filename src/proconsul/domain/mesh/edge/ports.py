@@ -36,7 +36,7 @@ def listeners_by_port(binding: GatewayBinding) -> Ports:
 
 def scheme_of(bound: ListenerBinding) -> str:
     """Returns "http", "https", "tcp" or "tls"."""
-    plain, secure = ("http", "https") if bound.listener.protocol == "http" else ("tcp", "tls")
+    plain, secure = ("http", "https") if bound.listener.route_protocol == "http" else ("tcp", "tls")
     return secure if bound.listener.tls.is_enabled else plain
 
 

@@ -49,10 +49,20 @@ class Candidate:
     rule: HTTPRouteRule
     match_index: int
     match: HTTPMatch
-    """It always has a path, and a prefix has no trailing slash. No name occurs twice in a list."""
+    """It always has a path, and a prefix has no trailing slash. Only inverted conditions repeat a name."""
     is_lookalike: bool = False
     """True if it only refuses other spellings of the rule's requests."""
     shared_limits: tuple[SharedLimit, ...] = ()
+
+    @property
+    def authorization(self) -> bool | None:
+        """True if the rule or its gateway demands an authorizer, and False if the rule skips all."""
+        return self.rule.authorization(self.route.default_authorization)
+
+    @property
+    def skips_authorizer(self) -> bool:
+        """True if its requests are put to no authorizer, even if the gateway has one."""
+        return self.authorization is False
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +79,7 @@ class EdgeRequest:
     query: Mapping[str, str] = field(default_factory=dict)
     """The first value of each parameter, as it is written in the URL."""
     query_string: str = ""
-    """All that follows the `?`. Only the refusals of other spellings read it."""
+    """All that follows the `?`. Only conditions for the header `:path` read it."""
 
 
 RouteTable: TypeAlias = dict[str, list[Candidate]]
@@ -148,10 +158,10 @@ def _normalize(match: HTTPMatch) -> HTTPMatch:
 
 
 def _first_by_name(conditions: Iterable[HTTPValueMatch]) -> list[HTTPValueMatch]:
-    """The specification demands that later conditions for the same name are ignored."""
-    first: dict[str, HTTPValueMatch] = {}
+    """The specification ignores later conditions for a name. It has no inverted ones, which all apply."""
+    first: dict[object, HTTPValueMatch] = {}
     for condition in conditions:
-        first.setdefault(condition.name, condition)
+        first.setdefault(condition if condition.invert else condition.name, condition)
     return list(first.values())
 
 
@@ -169,6 +179,7 @@ def _widen_values(conditions: list[HTTPValueMatch] | None) -> list[HTTPValueMatc
         condition if _can_compile(condition) else HTTPValueMatch("present", condition.name)
         for condition in conditions or ()
         if HEADER_NAME.fullmatch(condition.name)
+        and (_can_compile(condition) or not condition.invert)
     ]
 
 
@@ -185,7 +196,9 @@ def _takes(candidate: Candidate, request: EdgeRequest) -> bool:
     match = candidate.match
     if candidate.is_lookalike:
         headers = match.headers or []
-        paths = [row for row in headers if (row.name, row.match) == (":path", "regex")]
+        paths = [
+            row for row in headers if (row.name, row.match) == (":path", "regex") and not row.invert
+        ]
         match = replace(match, headers=[row for row in headers if row not in paths])
         target = f"{request.path}?{request.query_string}"
         return _accepts(match, request) and all(fits(row.value, target) for row in paths)
@@ -205,14 +218,21 @@ def _accepts(match: HTTPMatch, request: EdgeRequest) -> bool:
         "host": request.host,
         ":authority": request.host,
         ":method": request.method,
+        ":path": f"{request.path}?{request.query_string}".removesuffix("?"),
         **request.headers,
     }
     return (
         has_path
         and match.method in ("", request.method)
         and all(
-            value_matches(condition.match, condition.value, values.get(condition.name))
+            _holds(condition, values.get(condition.name))
             for conditions, values in ((match.headers, headers), (match.query, request.query))
             for condition in conditions or ()
         )
     )
+
+
+def _holds(condition: HTTPValueMatch, value: str | None) -> bool:
+    if condition.invert and condition.match != "present":
+        value = value or ""
+    return value_matches(condition.match, condition.value, value) != bool(condition.invert)

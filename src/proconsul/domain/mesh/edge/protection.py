@@ -1,4 +1,4 @@
-"""Closes the ways around a rule that demands a JWT (ADR 71).
+"""Closes the ways around a rule that demands a JWT, or an authorizer that others skip (ADR 71, 90).
 
 The owner of another backend could lead that service's requests to the protected one, whose intentions
 allow the gateway. `lookalikes` covers the other spellings of a path.
@@ -26,34 +26,50 @@ class TokenDemand(NamedTuple):
     """What one rule demands for a service."""
 
     token: str
-    """A description that is equal for equal requirements."""
+    """A description that is equal for equal requirements, or "" if it needs none."""
+    needs_authorizer: bool
     fronts: frozenset[str]
     """If the service has the weight 0: the rule's other backends, behind which it stands."""
+
+    def is_met_by(self, candidate: Candidate) -> bool:
+        """Returns True if another rule demands at least as much."""
+        is_bypassed = self.needs_authorizer and candidate.skips_authorizer
+        return self.token in ("", token_of(candidate)) and not is_bypassed
 
 
 ProtectedServices: TypeAlias = Mapping[str, set[TokenDemand]]
 """By a backend's name in lower case."""
-UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT, so use a terminating gateway"
+UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT or ExtAuthz, so use a terminating gateway"
 
 
 def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedServices:
-    """Returns the services that rules with a JWT name, with any weight."""
+    """Returns the services that rules with a JWT name, with any weight.
+
+    If any rule skips the authorizer, those of all other rules count, too.
+    """
+    candidates = [
+        candidate
+        for bound in listeners
+        for attachment in bound.attachments
+        for candidate in candidates_of(bound.listener, attachment.route)
+    ]
+    has_exceptions = any(candidate.skips_authorizer for candidate in candidates)
     protected: dict[str, set[TokenDemand]] = {}
-    for bound in listeners:
-        for attachment in bound.attachments:
-            for candidate in candidates_of(bound.listener, attachment.route):
-                for service, demand in _demands(candidate):
-                    protected.setdefault(service, set()).add(demand)
+    for candidate in candidates:
+        needs_authorizer = has_exceptions and not candidate.skips_authorizer
+        for service, demand in _demands(candidate, needs_authorizer=needs_authorizer):
+            protected.setdefault(service, set()).add(demand)
     return protected
 
 
-def _demands(candidate: Candidate) -> Iterator[tuple[str, TokenDemand]]:
-    if token := token_of(candidate):
+def _demands(candidate: Candidate, *, needs_authorizer: bool) -> Iterator[tuple[str, TokenDemand]]:
+    if (token := token_of(candidate)) or needs_authorizer:
         called = frozenset(
             go_lower(row.name) for row in candidate.rule.services or () if row.weight
         )
         for service in services_of(candidate):
-            yield service, TokenDemand(token, frozenset() if service in called else called)
+            fronts = frozenset() if service in called else called
+            yield service, TokenDemand(token, needs_authorizer, fronts)
 
 
 def reached_services(
@@ -74,20 +90,26 @@ def forbidden_nodes(
 ) -> dict[str, str]:
     """Returns the keys of the resolvers that a rule must not use, each with the reason.
 
-    A rule may reach a protected service if it names that service, or demands the same token.
+    A rule may reach a protected service if it names that service, or demands as much.
     So may the backend behind which the service stands, since that gets the protected requests anyway.
     """
     named = services_of(candidate)
-    token = token_of(candidate)
     backend = go_lower(chain.service_name)
     forbidden = {}
     for key, targets in resolver_targets(chain).items():
         for name, needed in reached_services(targets, protected).items():
-            is_met = all(row.token == token or backend in row.fronts for row in needed)
-            if name not in named and not is_met:
+            unmet = [
+                row for row in needed if not (row.is_met_by(candidate) or backend in row.fronts)
+            ]
+            if name not in named and unmet:
+                lacking = (
+                    "the JWT for that service, so demand the same token"
+                    if any(row.token not in ("", token_of(candidate)) for row in unmet)
+                    else "the authorizer, so enable ExtAuthz"
+                )
                 forbidden[key] = (
-                    f"it can lead to {name} without the JWT for that service, so demand the same "
-                    f"token, or allow it by adding {name} to the rule with Weight 0"
+                    f"it can lead to {name} without {lacking}, or allow it by adding {name} to the "
+                    "rule with Weight 0"
                 )
     return forbidden
 
@@ -106,7 +128,7 @@ def resolver_targets(chain: CompiledDiscoveryChain) -> dict[str, list[DiscoveryT
 def blocked_routes(
     listeners: Sequence[ListenerBinding], entries: ChainEntries, datacenter: str
 ) -> Iterator[tuple[RouteEntry, str]]:
-    """Yields the routes that fail for the sake of another's JWT, each with the predicate of a sentence."""
+    """Yields the routes that fail for another's protection, each with the predicate of a sentence."""
     protected = protected_services(listeners)
     for bound in listeners if protected else ():
         for route in (attachment.route for attachment in bound.attachments):
@@ -138,6 +160,12 @@ def describe_block(
         for reason in forbidden_nodes(candidate, chain, protected).values():
             return f"responds with 500 to some or all requests for {backend}: {reason}"
     return None
+
+
+def lacks_protection(candidate: Candidate, other: Candidate) -> bool:
+    """Returns True if a rule lacks the JWT of another, or skips the authorizer that the other asks."""
+    is_bypassed = candidate.skips_authorizer and not other.skips_authorizer
+    return is_bypassed or token_of(other) not in ("", token_of(candidate))
 
 
 def token_of(candidate: Candidate) -> str:

@@ -34,7 +34,7 @@ def certificate_faults(state: BoundEdge) -> Iterator[EdgeFault]:
     for gateway, binding in state.bindings.items():
         for bound in binding.listeners:
             yield from (_missing(gateway, bound, each) for each in bound.missing_certificates)
-            if bound.listener.tls.is_enabled and not bound.listener.tls.certificates:
+            if bound.lacks_certificate and not bound.missing_certificates:
                 reason = f"the TLS listener {gateway}/{bound.listener.name} names no certificate"
                 yield EdgeFault.of(causes.HOST_UNCOVERED, API_GATEWAY, gateway, reason)
             # It is not known which names clients use for a wildcard.
@@ -48,6 +48,8 @@ def certificate_faults(state: BoundEdge) -> Iterator[EdgeFault]:
 def certificate_step(state: BoundEdge, gateway: str, bound: ListenerBinding, host: str) -> EdgeStep:
     """Returns the certificate that a TLS listener has for a host, or the root cause of its absence."""
     step = partial(EdgeStep, "certificate")
+    if bound.listener.tls.sds_source:
+        return step("The certificate comes from an SDS server, which only a handshake shows.")
     certificates = [state.certificates[reference] for reference in bound.certificates]
     orders = {
         reference: state.get(AcmeCertificateConfigEntry, reference.name)

@@ -35,6 +35,7 @@ def all_faults(state: BoundEdge) -> list[EdgeFault]:
     faults = [*instance_faults(state), *certificate_faults(state)]
     for binding in state.bindings.values():
         faults += _listener_faults(binding)
+        faults += _unauthorized_routes(state, binding)
         blocked = blocked_routes(binding.listeners, ChainEntries.of(state.find), state.datacenter)
         faults += (entry_fault(causes.BACKEND_ROUTING, entry, reason) for entry, reason in blocked)
         opened = open_paths(binding.listeners, state.limited_routes())
@@ -103,6 +104,19 @@ def protocol_fault(route: ConfigEntry, backends: Iterable[str]) -> EdgeFault:
 def provider_fault(entry: ConfigEntry, providers: Iterable[str]) -> EdgeFault:
     reason = f"names the missing jwt-provider {some_names(sorted(providers))}"
     return entry_fault(causes.NO_JWT_PROVIDER, entry, reason)
+
+
+def authorizer_fault(route: ConfigEntry, gateway: str) -> EdgeFault:
+    reason = f"gets 403 for ExtAuthz, because the API gateway {gateway} has no authorizer"
+    return entry_fault(causes.NO_AUTHORIZER, route, reason)
+
+
+def _unauthorized_routes(state: BoundEdge, binding: GatewayBinding) -> Iterator[EdgeFault]:
+    gateway = binding.gateway.name
+    routes = (attachment.route for bound in binding.listeners for attachment in bound.attachments)
+    demanding = [route.entry for route in routes if True in route.authorizations]
+    if demanding and not state.has_authorizer(gateway):
+        yield from (authorizer_fault(route, gateway) for route in demanding)
 
 
 def _listener_faults(binding: GatewayBinding) -> Iterator[EdgeFault]:

@@ -16,7 +16,9 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
 )
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
+from proconsul.domain.mesh.config_entries.extensions.scope import has_gateway_authorizer
 from proconsul.domain.mesh.config_entries.http_route import HTTPRouteConfigEntry
+from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.binding import (
@@ -27,6 +29,7 @@ from proconsul.domain.mesh.edge.binding import (
     check_route,
 )
 from proconsul.domain.mesh.edge.derived import gateway_referents, route_referents
+from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.pki.certificates import CertificateError
 from proconsul.pki.public_certificates import describe_certificate
 from proconsul.util.gocase import go_lower
@@ -83,6 +86,11 @@ class BoundEdge:
     def listeners(self, gateway: str) -> Sequence[ListenerBinding]:
         """Returns the listeners of a gateway. One without an entry has none."""
         return self.bindings[gateway].listeners if gateway in self.bindings else ()
+
+    def has_authorizer(self, gateway: str) -> bool:
+        """Returns True if an Envoy extension gives the gateway an external authorizer."""
+        settings = resolve(ServiceConfigRequest(name=gateway), self.find)
+        return has_gateway_authorizer(settings.envoy_extensions or ())
 
     def limited_routes(self) -> set[str]:
         """Returns the names of the routes with a rate limit."""

@@ -52,6 +52,7 @@ from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import UNUSUAL_PATH, fits
 from proconsul.mesh.edge.inspection.certificates import certificate_step
 from proconsul.mesh.edge.inspection.faults import (
+    authorizer_fault,
     entry_fault,
     protocol_fault,
     provider_fault,
@@ -69,7 +70,7 @@ def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTr
     candidate = tracer.follow(request)
     return EdgeTrace(
         gateway=gateway,
-        steps=(*tracer.steps, *(_policy_steps(state, candidate) if candidate else ())),
+        steps=(*tracer.steps, *(_policy_steps(state, gateway, candidate) if candidate else ())),
         requests=tuple(tracer.requests),
         backends=tuple(_shares(state, gateway, candidate, request.path)) if candidate else (),
         knows_host=any(
@@ -217,7 +218,7 @@ def _describe(candidate: Candidate, request: EdgeRequest) -> str:
     conditions = [
         f"path ({match.path.match})",
         *(["method"] if match.method else ()),
-        *(f"header {header.name}" for header in match.headers or ()),
+        *(f"header {row.name}" + " (inverted)" * bool(row.invert) for row in match.headers or ()),
         *(f"parameter {parameter.name}" for parameter in match.query or ()),
     ]
     return (
@@ -226,7 +227,7 @@ def _describe(candidate: Candidate, request: EdgeRequest) -> str:
     )
 
 
-def _policy_steps(state: BoundEdge, candidate: Candidate) -> Iterator[EdgeStep]:
+def _policy_steps(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[EdgeStep]:
     route = candidate.route.entry
     policy = state.get(RoutePolicyConfigEntry, route.name)
     if policy and (limit := policy.rate_limit):
@@ -241,6 +242,15 @@ def _policy_steps(state: BoundEdge, candidate: Candidate) -> Iterator[EdgeStep]:
         if existing := [name for name in providers if state.find(JWT_PROVIDER, name)]:
             fault = entry_fault(causes.NEEDS_JWT, route, f"needs a JWT of {' or '.join(existing)}")
         yield EdgeStep("jwt", fault=fault)
+    if state.has_authorizer(gateway):
+        reason = (
+            "ExtAuthz is off, so the external authorizer is not asked."
+            if candidate.skips_authorizer
+            else "An external authorizer decides about the request. It was not asked here."
+        )
+        yield EdgeStep("authorizer", reason)
+    elif candidate.authorization:
+        yield EdgeStep("authorizer", fault=authorizer_fault(route, gateway))
 
 
 def _shares(

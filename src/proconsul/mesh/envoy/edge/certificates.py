@@ -46,7 +46,7 @@ class ShownCertificate(Struct, frozen=True):
 
 
 class ServedListener(NamedTuple):
-    """A listener with its certificates. It has at least one if it uses TLS."""
+    """A listener with its certificates. It has at least one if it uses TLS without SDS."""
 
     listener: APIGatewayListener
     certificates: tuple[ShownCertificate, ...]
@@ -129,4 +129,4 @@ def _secrets_by_name(certificates: Sequence[ShownCertificate]) -> dict[str, tupl
         is_ambiguous = len(rows) > 1 and rows[0].has_only_common_name
         secrets[name] = () if is_ambiguous else tuple(row.secret for row in rows)
     unnamed = tuple(row.secret for row in certificates if row.names is None)
-    return secrets | {ANY_HOST: unnamed or (certificates[0].secret,)}
+    return secrets | {ANY_HOST: unnamed or tuple(row.secret for row in certificates[:1])}

@@ -10,11 +10,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
+from msgspec import structs
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
+from proconsul.domain.mesh.config_entries.upstream_config import (
+    UpstreamLimits,
+    gateway_upstream_config,
+)
 from proconsul.domain.mesh.edge.binding import (
     GatewayBinding,
     ListenerBinding,
@@ -25,6 +30,7 @@ from proconsul.domain.mesh.edge.binding import (
     check_route,
 )
 from proconsul.domain.mesh.edge.detours import limited_services
+from proconsul.domain.mesh.edge.limits import route_limits
 from proconsul.domain.mesh.edge.ports import (
     listeners_by_port,
     redirect_table,
@@ -38,6 +44,7 @@ from proconsul.domain.mesh.edge.protection import (
 )
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.edge.authorizers import skip_by_default
 from proconsul.mesh.envoy.edge.certificates import (
     CertificateEntry,
     CertificateFileState,
@@ -85,10 +92,7 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
     certificates = _add_certificates(assembly, snapshot.certificates)
     binding = _bind(assembly, snapshot, certificates)
-    for name in sorted(binding.backends):
-        assembly.share_group(
-            name, (gateway, name), add_visitor_clusters, gateway, snapshot.upstreams[name]
-        )
+    _add_backends(assembly, snapshot, binding)
     ports = listeners_by_port(binding)
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:
@@ -132,6 +136,20 @@ def _bind(
     return bind_checked(snapshot.entry, routes, Referents(protocols, certificates, providers))
 
 
+def _add_backends(
+    assembly: Assembly, snapshot: APIGatewaySnapshot, binding: GatewayBinding
+) -> None:
+    """Backends may share a cluster, whose first version stays. So those with limits come first."""
+    gateway = snapshot.leaf.service
+    defaults = snapshot.entry.defaults or UpstreamLimits()
+    limits = route_limits(binding)
+    for name in sorted(binding.backends, key=lambda name: (name not in limits, name)):
+        upstream = snapshot.upstreams[name]
+        if config := gateway_upstream_config(defaults, limits.get(name, UpstreamLimits())):
+            upstream = structs.replace(upstream, config=config)
+        assembly.share_group(name, (gateway, name), add_visitor_clusters, gateway, upstream)
+
+
 def _add_listeners(
     assembly: Assembly,
     snapshot: APIGatewaySnapshot,
@@ -149,7 +167,7 @@ def _add_listeners(
     )
     port = GatewayPort(snapshot.leaf.service, snapshot.addresses, first.listener.port, served)
     name = f"port {port.number}"
-    if first.listener.protocol == "http":
+    if first.listener.route_protocol == "http":
         assembly.add(name, http_listeners, port, snapshot.policy, snapshot.envoy_version)
     elif first.attachments:
         upstream = snapshot.upstreams[first.attachments[0].route.valid_backends[0]]
@@ -171,7 +189,7 @@ def _add_routes(
     ports = {
         port: rows
         for port, rows in listeners_by_port(binding).items()
-        if rows[0].listener.protocol == "http"
+        if rows[0].listener.route_protocol == "http"
     }
     inputs = replace(
         inputs,
@@ -184,6 +202,7 @@ def _add_routes(
         routes = RouteConfiguration(name=str(port), ignore_port_in_host_matching=True)
         routes.virtual_hosts.extend(virtual_hosts(assembly, routes.name, listeners, inputs))
         limit_port(routes, inputs)
+        skip_by_default(routes, binding.gateway)
         by_port[port] = routes
     secure = secure_ports(ports)
     for port, routes in by_port.items():

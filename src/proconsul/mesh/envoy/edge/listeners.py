@@ -18,9 +18,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 )
 from msgspec import Struct
 
-from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX, APIGatewayListener
+from proconsul.domain.mesh.config_entries.api_gateway import HEADERS_KB_MAX
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
-from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.mesh.envoy import profile, tls
 from proconsul.mesh.envoy.assembly import Part
@@ -129,14 +128,9 @@ def _transport_chains(port: GatewayPort, alpn: Sequence[str]) -> Iterator[Filter
         yield FilterChain(
             name=f"{listener.name}:{min(names, default='*')}",
             filter_chain_match={"server_names": names},
-            transport_socket=tls.accepting_clients(port.gateway, secrets, _options(listener), alpn),
+            transport_socket=tls.accepting_clients(port.gateway, secrets, listener.tls, alpn),
             transport_socket_connect_timeout=duration(CLIENT_HELLO_TIMEOUT_S),
         )
-
-
-def _options(listener: APIGatewayListener) -> TlsOptions:
-    wanted = listener.tls
-    return TlsOptions(wanted.min_version, wanted.max_version, wanted.cipher_suites)
 
 
 def _listeners(

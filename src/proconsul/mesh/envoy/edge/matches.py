@@ -33,7 +33,11 @@ def add_conditions(match: RouteMatch, wanted: HTTPMatch) -> None:
         match.headers.append(header_matcher(":method", StringMatcher(exact=wanted.method)))
     for header in wanted.headers or ():
         name = ":authority" if header.name == "host" else header.name
-        match.headers.append(header_matcher(name, _value_matcher(header)))
+        text = _value_matcher(header)
+        condition = header_matcher(name, text, invert=bool(header.invert))
+        # Otherwise a caller could avoid an inverted condition by leaving the header out.
+        condition.treat_missing_header_as_empty = bool(header.invert) and text is not None
+        match.headers.append(condition)
     for parameter in wanted.query or ():
         text = _value_matcher(parameter)
         present = None if text else True

@@ -53,6 +53,7 @@ from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.mesh.envoy import jwt
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
+from proconsul.mesh.envoy.edge.authorizers import placeholder_filter
 from proconsul.mesh.envoy.edge.consul_sidecars import LiteralRules
 from proconsul.mesh.envoy.edge.matches import add_conditions, route_match
 from proconsul.mesh.envoy.forged_headers import remove_claims
@@ -95,6 +96,7 @@ def policy_filters() -> list[HttpFilter]:
         HttpFilter(name=PORT_LIMIT_FILTER, typed_config=pack(LocalRateLimit(stat_prefix="edge"))),
         _discovered_filter(jwt.JWT_FILTER, jwt_pb2.JwtAuthentication()),
         HttpFilter(name=RBAC_FILTER, typed_config=pack(RBAC())),
+        placeholder_filter(),
     ]
 
 

@@ -37,6 +37,7 @@ from proconsul.domain.mesh.edge.protection import (
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import header_twins
 from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.edge.authorizers import authorizer_settings
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes, divide, limit_to_share
 from proconsul.mesh.envoy.edge.consul_sidecars import with_refusals
 from proconsul.mesh.envoy.edge.matches import route_match
@@ -274,6 +275,7 @@ def _protected_routes(
         raise ValueError("set its protocol to http, http2 or grpc")
     required = required_token(candidate.listener, candidate.rule)
     protection = token_settings(required, inputs.providers)
+    protection.MergeFrom(authorizer_settings(candidate.authorization))
     forbidden = {
         entry_cluster(compiled, node): reason
         for node, reason in forbidden_nodes(candidate, compiled, inputs.protected).items()

@@ -21,6 +21,7 @@ from proconsul.domain.mesh.config_entries.extensions.scope import EXT_AUTHZ, HTT
 from proconsul.domain.mesh.spellings import UNNORMALIZED_PATH
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.conditions import path_may_fit, refusing_filter
+from proconsul.mesh.envoy.edge.authorizers import AUTHORIZER_FILTER, PLACEHOLDER_FILTER
 from proconsul.mesh.envoy.edge.challenges import CHALLENGE_FILTER
 from proconsul.mesh.envoy.extensions.filters import CALLER_METADATA, ChainAddition, addition_of
 from proconsul.mesh.envoy.extensions.plan import PlannedExtension
@@ -156,9 +157,12 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         if names_caller and caller not in filters[:1]:
             filters.insert(0, caller)
         names = [row.name for row in filters]
+        name = f"envoy.filters.http.{added.name}"
+        if name == AUTHORIZER_FILTER and PLACEHOLDER_FILTER in names:
+            del filters[names.index(PLACEHOLDER_FILTER)]
+            names.remove(PLACEHOLDER_FILTER)
         keeps_first = names_caller or CHALLENGE_FILTER in names
         index = max(added.place.index_in(names), int(keeps_first))
-        name = f"envoy.filters.http.{added.name}"
         filters.insert(index, HttpFilter(name=name, typed_config=pack(settings)))
         for earlier in reversed(added.before_http):
             filters.insert(index, earlier)

@@ -68,6 +68,15 @@ def inbound_guards(extensions: Iterable[Any] | UnsetType | None) -> list[Extensi
     ]
 
 
+def has_gateway_authorizer(extensions: Iterable[EnvoyExtension]) -> bool:
+    """Returns True if one of the extensions is an external authorizer for API gateways."""
+    return any(
+        scope_of(row.name, row.required, row.arguments).proxy_type == API_GATEWAY
+        for row in extensions
+        if row.name == EXT_AUTHZ
+    )
+
+
 def placeholders(extensions: Iterable[EnvoyExtension]) -> list[EnvoyExtension]:
     """Returns copies of the mandatory extensions that have only their scopes, and so deny those calls."""
     copies = []
