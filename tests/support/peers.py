@@ -153,7 +153,7 @@ def node() -> str:
 
 
 def go() -> str:
-    """Returns the path of Go, whose `pprof` reads profiles."""
+    """Returns the path of Go, which reads profiles and builds programs with Consul's client."""
     return shutil.which("go") or missing("no go: apt-get install golang-go")
 
 
