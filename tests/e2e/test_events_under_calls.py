@@ -20,11 +20,9 @@ SAMPLE = (
     "deny_another",
     "add_failover",
     "failing_url",
-    "critical",
-    "new_version",
     "only_agent",
-    "gateway_machine_silenced",
 )
+LONGER = ("critical", "new_version", "gateway_machine_silenced")
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +32,9 @@ def trials(worlds: Worlds) -> Iterator[Trials]:
     trials.close()
 
 
-@pytest.mark.parametrize("event", SAMPLE)
+@pytest.mark.parametrize(
+    "event", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.extended) for name in LONGER)]
+)
 def test_the_promises_hold(trials: Trials, event: str) -> None:
     result = trials.run(LAYOUT, EVENTS[event])
     assert result["kept"], explain(result)
@@ -68,6 +68,7 @@ def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:
     "event",
     [
         *SAMPLE,
+        *LONGER,
         "wan_outage",
         "rotate_ca",
         "called_gateway_stopped",

@@ -13,6 +13,7 @@ from tests.e2e.setup_federation import CALL, GET, setup_federation
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 
 
+@pytest.mark.extended
 def test_a_primary_that_lost_its_disk_returns_to_its_client_and_its_secondary(
     tmp_path: Path,
 ) -> None:

@@ -112,6 +112,7 @@ def test_keys_are_rotated_from_both_sides(federation: Federation) -> None:
     _all_report_a_refusal(federation)
 
 
+@pytest.mark.extended
 def test_a_server_that_was_away_during_a_rotation_joins_with_the_new_key_alone(
     tmp_path: Path,
 ) -> None:

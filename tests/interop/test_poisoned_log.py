@@ -137,7 +137,7 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
         assert "in use by another process" in server.cli(OURS, *command)[2]
 
 
-@pytest.mark.parametrize("mixture", ["ooo", "tot"])
+@pytest.mark.parametrize("mixture", ["ooo", pytest.param("tot", marks=pytest.mark.extended)])
 def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixture: str) -> None:
     with closing(Agents(tmp_path)) as agents:
         cluster = Cluster(agents, mixture, raft_multiplier=10, leader_multiplier=5)

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.peer
 PLAYBOOK = Path(__file__).with_name("playbook.yml")
 
 
+@pytest.mark.extended
 def test_a_playbook_of_all_modules_succeeds(tmp_path: Path) -> None:
     command, env = python_program("ansible")
     env |= {

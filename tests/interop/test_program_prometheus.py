@@ -81,6 +81,7 @@ def test_targets_follow_the_catalog(server: AgentProcess, tmp_path: Path) -> Non
         until(lambda: [target["__address__"] for target in targets()] == ["127.0.0.9:81"])
 
 
+@pytest.mark.extended
 def test_300_services_are_watched_over_a_few_connections(tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("https", ["localhost"])
     https = {"cert_file": files.certificate, "key_file": files.key}

@@ -33,7 +33,7 @@ def clusters(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
         agents.close()
 
 
-@pytest.mark.parametrize("mixture", ["oot", "ott", "ooo"])
+@pytest.mark.parametrize("mixture", ["oot", "ott", pytest.param("ooo", marks=pytest.mark.extended)])
 def test_a_life_of_a_cluster(clusters: Callable[..., Cluster], mixture: str) -> None:
     cluster = clusters(mixture)
     cluster.settled()

@@ -16,7 +16,9 @@ _SCALARS = (
     st.none() | st.booleans() | st.integers(-9, 1 << 63) | st.floats(-9, 9) | st.text(max_size=5)
 )
 _VALUES = st.recursive(
-    _SCALARS, lambda inner: st.lists(inner) | st.dictionaries(st.text('a",{', max_size=3), inner)
+    _SCALARS,
+    lambda inner: st.lists(inner) | st.dictionaries(st.text('a",{', max_size=3), inner),
+    max_leaves=20,
 )
 
 

@@ -214,7 +214,7 @@ async def test_responses_from_views_equal_uncached_ones(client: Client) -> None:
     assert min(hits["cached"], hits["stale"]) > 20
 
 
-@pytest.mark.parametrize("acls", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.parametrize("acls", [pytest.param(False, marks=pytest.mark.extended), True])
 @pytest.mark.parametrize(
     "rows_at_once", [encoder.SHORT_ROWS, pytest.param(1, marks=pytest.mark.slow)]
 )

@@ -19,7 +19,7 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(10, RUNS)
-MARKS = {0: (), 1: pytest.mark.slow, 2: pytest.mark.slow}
+MARKS = {0: (), 1: pytest.mark.slow}
 PARTS = [pytest.param(part, marks=MARKS.get(part, pytest.mark.extended)) for part in range(TESTS)]
 
 

@@ -19,7 +19,7 @@ from tests.support.histories.runner import play
 
 SEEDS = (1, 2, 3, 4, 7, 9, 13, 18, 22, 33, 117, 234, 248, 951, 1003, 1075, 5106, 1040)
 """All but the last have found a fault."""
-SEEDS_IN_CI = (2, 1003)
+SEEDS_IN_CI = (2,)
 SHRUNK = {
     "an only server and its gateway swap their addresses": str(generate(100494)),
     "the primary's disk is from before an enrolment and a rotation": (

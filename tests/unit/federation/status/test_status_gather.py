@@ -495,7 +495,9 @@ async def test_no_gateway_at_all(authority: TestAuthority) -> None:
 
 
 @pytest.mark.usefixtures("quick")
-@pytest.mark.parametrize("swallows", [False, True], ids=["dead", "blackholed"])
+@pytest.mark.parametrize(
+    "swallows", [False, pytest.param(True, marks=pytest.mark.extended)], ids=["dead", "blackholed"]
+)
 @pytest.mark.slow
 async def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_deregistered(
     authority: TestAuthority, swallows: bool
