@@ -343,3 +343,24 @@ async def test_a_token_that_is_found_deleted_while_fetching_policies_stays_refus
         world.servers.failure = failure
         with pytest.raises(errors.AclNotFoundError):
             await world.reads()
+
+
+@pytest.mark.virtual_time
+async def test_a_query_ends_if_its_token_was_deleted_while_it_was_being_resolved() -> None:
+    world = World()
+    watches = world.resolver.watches
+    checking = asyncio.create_task(watches.run())
+
+    async def query() -> None:
+        with watches.while_unchanged("s", await world.resolver.resolve("s")):
+            await asyncio.Event().wait()
+
+    world.servers.gives_policies.clear()
+    waiting = asyncio.create_task(query())
+    await asyncio.sleep(1)
+    del world.servers.tokens["s"]
+    world.resolver.forget("token", "s")
+    await asyncio.sleep(1)
+    world.servers.gives_policies.set()
+    await asyncio.wait_for(waiting, 1)
+    checking.cancel()
