@@ -7,14 +7,21 @@ import json
 import tarfile
 from collections.abc import Iterable
 from itertools import chain, islice
+from pathlib import Path
 from typing import Any
 
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.state.fsm import Fsm
 from proconsul.state.restore import split_records
-from proconsul.wire.msgpack import unpack_large
+from proconsul.wire.msgpack import pack, unpack_large
 from proconsul.wire.raft import LogType, decode_entry
+from tests.interop.replica_support import archive_of
+
+RECORDED_SNAPSHOT = Path(__file__).parents[1] / "golden/kept/consul-1.16.4.snap"
+"""`tests.current.snapshot_site` records it. Its tokens and keys have never protected anything."""
+FEATURE_GATES = b"\x2d" + pack({"Policy": {"Settings": {"an-experiment": {"Enabled": True}}}})
+"""A record of type 45. Its content is invented, because only Consul 2.1 knows the format."""
 
 
 def state_in(archive: bytes) -> tuple[int, bytes]:
@@ -73,3 +80,9 @@ def assert_same_records(ours: bytes, theirs: bytes) -> None:
     right = records_in(theirs)
     different = [f"{'ours  ' if row in left else 'theirs'} {row}" for row in sorted(left ^ right)]
     assert not different, "\n".join(different)
+
+
+def with_records(archive: bytes, *records: bytes) -> bytes:
+    """Returns a snapshot file with further records at the end of its state."""
+    index, state = state_in(archive)
+    return archive_of(index, b"".join((state, *records)))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.releases import CONSUL_1_16, Support, support_of
+from proconsul.compat.releases import CONSUL_1_16, CONSUL_2_1, Support, support_of
 
 
 def version_in(tags: Mapping[str, str]) -> str:
@@ -23,7 +23,7 @@ def build_beside(server: ServerMeta) -> str | None:
 
     Consul's leader turns on virtual IPs only when all servers announce at least 1.11.2.
     """
-    return "1.16.4:" if server.release is CONSUL_1_16 and may_vote(server) else None
+    return "1.16.4:" if server.release in (CONSUL_1_16, CONSUL_2_1) and may_vote(server) else None
 
 
 def may_vote(server: ServerMeta) -> bool:
@@ -39,5 +39,5 @@ def explain_no_vote(server: ServerMeta) -> str:
     return (
         f"Server {server.node} runs {edition} {server.build} and gets no vote, because as the leader it "
         "could write log entries that proconsul cannot apply. It does not count for the quorum or for "
-        "bootstrap_expect. Replace it with proconsul, or with the community edition of Consul up to 1.22"
+        "bootstrap_expect. Replace it with proconsul, or with the community edition of Consul up to 2.1"
     )

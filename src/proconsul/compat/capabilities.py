@@ -103,6 +103,8 @@ class Capability(Flag):
     """Stores `shared-keys` entries, and keeps the copies of their keys read-only (ADR 86)."""
     DECLARATIONS = 1 << 45
     """Remembers the services of machines, and serves invitations that name a predecessor (ADR 87)."""
+    FEATURE_GATES = 1 << 46
+    """Restores a snapshot with the feature gates of Consul 2.1, which has this capability too."""
     MESH_SCHEMA_2_1 = 1 << 47
     """Stores what gateways, routes, passive health checks and `mesh` gained up to Consul 2.1 (ADR 90)."""
     SESSION_CHECKS = 1 << 51

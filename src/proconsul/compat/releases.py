@@ -13,8 +13,10 @@ from typing import NamedTuple
 from proconsul.compat.capabilities import Capability
 
 _TESTED = ((1, 8, 7), (1, 16, 4))
-_FIRST_UNKNOWN = (1, 23)
-"""The types of log entries are known up to Consul 1.22."""
+_LAST_KNOWN = (1, 22)
+"""The types of log entries are known up to this version."""
+_UPGRADES_OF_KNOWN = ((2, 0), (2, 1))
+"""HashiCorp documents rolling upgrades over two releases, so these must write a log that 1.22 can apply."""
 
 
 class Release(NamedTuple):
@@ -44,6 +46,7 @@ CONSUL_1_16 = Release(
     | Capability.SCHEMA_1_16
     | Capability.PEERING,
 )
+CONSUL_2_1 = Release("Consul 2.1", CONSUL_1_16.capabilities | Capability.FEATURE_GATES)
 BASELINE_VERSION = "0.2.0"
 """The oldest release that we upgrade from (ADR 76)."""
 BASELINE = Release("an older proconsul", Capability(0x1C7BFFFFFF))
@@ -52,9 +55,10 @@ THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
 UNGUARDED = Capability(0x7FFFF)
 """The capabilities that are older than guards. It is a part of the stored format, so never change it."""
-GUARDED = ~(UNGUARDED | Capability.PEERING)
+GUARDED = ~(UNGUARDED | Capability.PEERING | Capability.FEATURE_GATES)
 """Data that need one of these capabilities say so (`domain.log.guard`), exactly as with `BASELINE`.
-Peerings have no guard, because all builds store them, and Consul could not read a guarded entry."""
+Peerings have no guard, because all builds store them, and Consul could not read a guarded entry.
+Feature gates need none, because older builds refuse their record."""
 
 
 class Support(StrEnum):
@@ -62,6 +66,8 @@ class Support(StrEnum):
 
     TESTED = "tested"
     EXPECTED = "expected to work"
+    UNTESTED = "untested"
+    """Only its public documentation says that it can."""
     REFUSED = "refused"
 
 
@@ -73,14 +79,23 @@ def _numbers(version: str) -> tuple[int, ...]:
 def support_of(version: str) -> Support:
     """Classifies a version of Consul, such as `1.16.4`, or a `build` tag, such as `1.16.4+ent:abc`."""
     numbers = _numbers(version)
-    if "+ent" in version or not numbers or numbers >= _FIRST_UNKNOWN:
+    if "+ent" in version or not numbers:
         return Support.REFUSED
+    if has_unknown_formats(version):
+        return Support.UNTESTED if numbers[:2] in _UPGRADES_OF_KNOWN else Support.REFUSED
     return Support.TESTED if numbers in _TESTED else Support.EXPECTED
+
+
+def has_unknown_formats(version: str) -> bool:
+    """Returns True if this version of Consul is later than all whose stored data we know."""
+    return _numbers(version)[:2] > _LAST_KNOWN
 
 
 def consul_release(*versions: str) -> Release:
     """Returns the release of a version of Consul, or of the oldest among several."""
     numbers = min(map(_numbers, versions))
+    if numbers >= (2, 1):
+        return CONSUL_2_1
     if numbers >= (1, 16):
         return CONSUL_1_16
     return CONSUL_1_9 if numbers >= (1, 9) else CONSUL_1_8

@@ -43,8 +43,11 @@ def check_saved(
     agents_checked: bool,
     identities: AgeIdentities | None = None,
 ) -> Findings:
-    """Checks a snapshot file, and one agent's configuration in `paths` and `flags`. Raises `CommandError`."""
-    findings = Findings()
+    """Checks a migration by this snapshot, with one agent's configuration in `paths` and `flags`.
+
+    It contacts no agent. Raises `CommandError`.
+    """
+    findings = Findings(is_by_snapshot=True)
     with error_prefix("Error reading the configuration", OSError):
         findings.check_configuration(paths, flags, {})
     with (
@@ -53,7 +56,8 @@ def check_saved(
     ):
         findings.check_snapshot(decrypted(archive, identities))
     findings.warnings.append(
-        "A snapshot shows neither the servers' health nor the versions of all agents and datacenters"
+        "A snapshot shows neither the servers' health nor the versions of all agents and datacenters:"
+        " before a rolling migration, check the running datacenter"
     )
     _evaluate(findings, agents_checked=agents_checked)
     return findings

@@ -17,6 +17,7 @@ from proconsul.config.sources import ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
+from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import stream_state
 from proconsul.settings.agent import AgentConfig
@@ -80,6 +81,8 @@ class Findings(Struct):
     """The keys that Consul and we may read differently in a URL. `store` has no keys."""
     store: Store = field(default_factory=Store)
     config: AgentConfig | None = None
+    is_by_snapshot: bool = False
+    """True if the verdict is about the restore of a snapshot, so that no server shares a quorum."""
 
     @property
     def has_acls(self) -> bool:
@@ -103,19 +106,35 @@ class Findings(Struct):
     def _lacks(self, feature: str, entries: Iterable[str]) -> None:
         self.missing.setdefault(feature, set()).update(entries)
 
+    def _obstructs_rolling(self, obstacle: str) -> None:
+        if self.is_by_snapshot:
+            self.warnings.append(f"This rules out only a rolling migration: {obstacle}")
+        else:
+            self.obstacles.append(obstacle)
+
     def check_versions(self) -> None:
         """Call it after `members` is complete."""
-        if not any(member.role == "server" for member in self.members):
+        if not (self.is_by_snapshot or any(member.role == "server" for member in self.members)):
             self.unchecked.append("The versions of the servers are unknown")
         if replicas := [server.name for server in self.consul_servers if server.is_read_replica]:
             self.warnings.append(
                 f"read_replica takes effect, so these servers will not vote: {', '.join(replicas)}."
                 " Replace them last, or remove the setting"
             )
-        for version in sorted({m.version for m in self.members if m.support is Support.REFUSED}):
-            self.obstacles.append(
-                f"Consul {version} is Enterprise or unknown to proconsul: move the data instead"
-            )
+        for version, level in sorted({(member.version, member.support) for member in self.members}):
+            if "+ent" in version:
+                self.obstacles.append(
+                    f"Consul {version} is Enterprise: change to the community edition first"
+                )
+            elif level is Support.REFUSED:
+                self._obstructs_rolling(
+                    f"Consul {version} is unknown to proconsul, so migrate by snapshot"
+                )
+            elif level is Support.UNTESTED:
+                self.warnings.append(
+                    f"proconsul is untested with Consul {version}: prefer a migration by snapshot,"
+                    " and rehearse it with a copy"
+                )
 
     def check_snapshot(self, archive: BinaryIO) -> None:
         """Without `members`, it takes them from the catalog. Raises `ArchiveError`, `OSError`."""
@@ -131,9 +150,20 @@ class Findings(Struct):
         self.store.replace_all(tables)
         self._check_quorum(tables)
         self._check_mesh(tables)
+        self._check_acls()
+        if MessageType.FEATURE_GATES in tables.kept:
+            self.warnings.append(
+                "Feature gates are kept, but have no effect: see `consul operator feature list`"
+            )
         if holders := sorted({session.node for session in tables.sessions.values()}):
             self.warnings.append(
                 f"Stopping an agent can end its sessions and locks. These have some: {', '.join(holders)}"
+            )
+
+    def _check_acls(self) -> None:
+        if self.has_acls and self.config and self.config.server and not self.config.acl.enabled:
+            self.warnings.append(
+                "The state has ACL policies, but this server would not enforce them: set acl.enabled"
             )
 
     def _note_key(self, key: str) -> None:
@@ -143,7 +173,8 @@ class Findings(Struct):
     def _check_quorum(self, tables: Tables) -> None:
         versions = [server.version for server in self.consul_servers]
         release = consul_release(*versions) if versions else THIS_BUILD
-        if not release.has(Capability.LEGACY_RULES) and not tables.rules.allocates_virtual_ips:
+        has_old_rules = release.has(Capability.LEGACY_RULES)
+        if not (self.is_by_snapshot or has_old_rules or tables.rules.allocates_virtual_ips):
             self.warnings.append(
                 "Consul has not turned on virtual IPs, as with connect.enabled = false. Until one of our "
                 "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
@@ -151,7 +182,7 @@ class Findings(Struct):
             )
         if versions and (found := run_to_completion(unshareable(tables, release))):
             if release is CONSUL_1_9:
-                self.obstacles.append(
+                self._obstructs_rolling(
                     f"Upgrade to Consul 1.16 first, because the state has {found}"
                 )
             else:
@@ -212,7 +243,8 @@ class Findings(Struct):
         for key, why in support.in_use(merged, unused.WITHOUT_EFFECT).items():
             self.warnings.append(f"The setting {key} has no effect: {why}")
         if not (paths or agent_flags):
-            self.unchecked.append(
+            # A snapshot alone can be checked. The verdict then says that it covers nothing else.
+            (self.warnings if self.is_by_snapshot else self.unchecked).append(
                 "No configuration and no certificates were checked: add -config-dir"
             )
         elif not refused:

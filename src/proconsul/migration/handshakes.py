@@ -67,7 +67,7 @@ async def check_handshakes(findings: Findings) -> None:
 def _servers(findings: Findings) -> Iterator[Attempt]:
     if (config := findings.config) is None or (tls := _load_files(findings, config)) is None:
         return
-    for member in findings.members:
+    for member in () if findings.is_by_snapshot else findings.members:
         name = f"the server {member.name}"
         if member.role == "server" and config.auto_encrypt.tls:
             yield name, partial(_verify_without_certificate, tls, config, member)

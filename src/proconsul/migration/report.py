@@ -9,6 +9,15 @@ from msgspec import Struct
 from proconsul.compat.releases import Support
 from proconsul.migration.findings import Findings
 
+_SNAPSHOT_STEPS = (
+    "Pause the programs that write, run `consul snapshot save final.snap`, and check that file too",
+    "Stop Consul without `leave`: on all servers, and then on all clients. Envoys keep running",
+    "On each server, move raft/, serf/local.snapshot and server_metadata.json out of the data "
+    "directory, and start `proconsul agent` with the same configuration",
+    "Run `proconsul snapshot restore final.snap` with a management token of the empty cluster",
+    "Only then start `proconsul agent` on each client, with the same configuration and data directory",
+)
+
 
 class VersionGroup(Struct, rename="pascal"):
     """The members that have the same version and role."""
@@ -71,14 +80,17 @@ def build_report(findings: Findings) -> MigrationReport:
 
 
 def _steps(findings: Findings) -> Iterable[str]:
-    if any(server.support is Support.REFUSED for server in findings.consul_servers):
-        yield "Build a new datacenter with `proconsul setup`"
-        yield "Copy keys, config entries, policies and tokens to it"
-        yield "Move one machine after the other"
+    is_refused = any(server.support is Support.REFUSED for server in findings.consul_servers)
+    if is_refused and not findings.is_by_snapshot:
+        yield "Save a snapshot, and check it with `proconsul migrate check -snapshot FILE`"
         return
     if findings.verdict != "safe":
         yield "Resolve what is reported, and run this check again"
     yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
+    yield from _SNAPSHOT_STEPS if findings.is_by_snapshot else _rolling_steps(findings)
+
+
+def _rolling_steps(findings: Findings) -> Iterable[str]:
     yield "Run `consul snapshot save before-migration.snap`"
     if len(findings.voters) == 1:
         yield (

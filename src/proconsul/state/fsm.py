@@ -285,6 +285,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     **peerings.COMMANDS,
     MessageType.RESOURCE_OPERATION: kept.apply_resource,
     MessageType.CENSUS: lambda _tx, _body: None,  # usage figures for HashiCorp's licensing
+    MessageType.FEATURE_GATES: lambda _tx, _body: None,  # switches for experiments that we lack
 }
 _VERBATIM = frozenset(
     {MessageType.KVS, MessageType.KEY_COPY, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS}

@@ -2,6 +2,7 @@
 
 No query reads them. A record stays the same byte for byte until Consul's leader changes it through the log.
 These commands are applied as Consul applies them, since one of its servers may install our snapshot.
+The census and the feature gates have no public format, so their commands change nothing.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _KEYS: dict[MessageType, Callable[[bytes], Hashable]] = {
     ),
 }
 """These records are protobuf in a byte field of msgpack."""
-TYPES = frozenset({*_KEYS, MessageType.CENSUS})
+TYPES = frozenset({*_KEYS, MessageType.CENSUS, MessageType.FEATURE_GATES})
 
 
 def restore(tx: Transaction, type_: MessageType, body: bytes | memoryview) -> None:

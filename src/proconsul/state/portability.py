@@ -5,9 +5,8 @@ All functions only read. Those that return `Steps` visit every instance and chec
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from typing import Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
@@ -17,10 +16,15 @@ from proconsul.compat.releases import (
     CONSUL_1_9,
     CONSUL_1_16,
     Release,
+    has_unknown_formats,
     proconsul_release,
 )
-from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
-from proconsul.domain.catalog.types import NodeService, RegisterRequest
+from proconsul.domain.acl.bindings import BIND_TYPES
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax
+from proconsul.domain.acl.templates import TEMPLATES
+from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.errors import DomainError
@@ -43,26 +47,29 @@ from proconsul.domain.requirements import (
 )
 from proconsul.domain.system_metadata import KEY_PREFIX
 from proconsul.state import peerings
-from proconsul.state.restore import load, split_records
+from proconsul.state.restore import load, row_type_of, split_records
 from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import GUARDED_COMMANDS, Tables
 from proconsul.util import unsupported
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, run_to_completion
+from proconsul.wire.msgpack_depth import cut_deep_values
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
+DROPPED = "proconsul would drop these fields, which a later version of Consul wrote"
+UNKNOWN_VALUES = "proconsul does not know these rules or values, so they may not restrict access"
 _PROXY_DEFAULTS = ("proxy-defaults", "global")
-_DROPPED = re.compile(rb"DestinationPort")
-"""Fields of missing features that the catalog does not keep. The search saves decoding most records twice."""
 _PLAIN_BIND_TYPES = frozenset({"service", "node", "role"})
+_RESOURCE_API_RULES = frozenset({"identity", "identity_prefix"})
+"""They apply only to the v2 resource API, whose resources are reported themselves."""
 
 
 class Ineffective(NamedTuple):
     """A feature that we lack, and the stored entries that use it."""
 
     feature: str
-    """A sentence with the remedy, from `util.unsupported`, or `UNKNOWN`."""
+    """A sentence with the remedy, from `util.unsupported`, or a constant of this module."""
     entries: list[str]
     """Sorted descriptions without secrets, such as `service-resolver/web: Redirect.Peer`."""
 
@@ -82,17 +89,22 @@ def examine(
             for record in records:
                 if on_key and record[0] == MessageType.KVS:
                     on_key(decode_large(record[1:], DirEntry).key)
-                if record[0] == MessageType.REGISTER and _DROPPED.search(record):
-                    request, unknown = decode_whole(record[1:], RegisterRequest)
-                    dropped.extend(
-                        (feature, f"node/{request.node}: {path}")
-                        for path in lacking_fields(unknown)
-                        if (feature := unsupported.explain_path(path))
-                    )
+                dropped.extend(_dropped_fields(record))
             yield b"".join(record for record in records if record[0] != MessageType.KVS)
 
     tables, _ = load(without_keys())
     return tables, run_to_completion(without_effect(tables, dropped))
+
+
+def _dropped_fields(record: bytes) -> Iterator[tuple[str, str]]:
+    """Yields (feature, entry) for the unknown fields of a record whose table does not keep them."""
+    # A federation state only repeats the catalog's gateways.
+    if record[0] == MessageType.FEDERATION_STATE or (row_type := row_type_of(record[0])) is None:
+        return
+    row, unknown = decode_whole(cut_deep_values(record)[1:], row_type)
+    for path in lacking_fields(unknown):
+        name = f"node/{row.node}" if record[0] == MessageType.REGISTER else f"a {row_type.__name__}"
+        yield unsupported.explain_path(path) or DROPPED, f"{name}: {path}"
 
 
 def without_effect(t: Tables, more: Iterable[tuple[str, str]] = ()) -> Steps[list[Ineffective]]:
@@ -100,14 +112,41 @@ def without_effect(t: Tables, more: Iterable[tuple[str, str]] = ()) -> Steps[lis
     found: dict[str, set[str]] = {}
     for feature, entry in chain(more, _kept_records(t), _mesh_settings(t)):
         found.setdefault(feature, set()).add(entry)
+    is_from_later = any(map(has_unknown_formats, _server_versions(t)))
     for name, row, unknown in _rows(t):
         for path in (*unsupported_fields_in(row), *lacking_fields(unknown)):
             feature = unsupported.explain_path(path) or UNKNOWN
             found.setdefault(feature, set()).add(f"{name}: {path}")
         for feature, detail in _unsupported_values(t, row):
             found.setdefault(feature, set()).add(f"{name}: {detail}")
+        for detail in _unknown_values(row) if is_from_later else ():
+            found.setdefault(UNKNOWN_VALUES, set()).add(f"{name}: {detail}")
         yield
     return [Ineffective(feature, sorted(entries)) for feature, entries in sorted(found.items())]
+
+
+def _server_versions(t: Tables) -> list[str]:
+    servers = filter(None, (services.get("consul") for services in t.services.values()))
+    return [(server.meta or {}).get("version", "") for server in servers]
+
+
+def _unknown_values(row: Any) -> Iterator[str]:
+    """Yields the values that a later Consul may have given a meaning. In earlier ones they had none."""
+    match row:
+        case ConfigEntry():
+            yield from islice(row.problems(), 1)
+        case ACLPolicy() if "deny" in row.rules.lower():
+            try:
+                keys = parse_rules(row.rules, Syntax(row.syntax)).unknown
+            except RulesError as error:
+                yield str(error)
+            else:
+                yield from (f"the rule {key}" for key in keys if key not in _RESOURCE_API_RULES)
+        case ACLToken() | ACLRole():
+            names = (policy.template_name for policy in row.templated_policies or ())
+            yield from (f"the template {name}" for name in names if name not in TEMPLATES)
+        case ACLBindingRule() if row.bind_type not in BIND_TYPES:
+            yield f"BindType {row.bind_type}"
 
 
 def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
@@ -169,6 +208,12 @@ def _kept_records(t: Tables) -> Iterator[tuple[str, str]]:
         yield unsupported.KINDS.get(kind, UNKNOWN), f"{kind}/{name}"
     for group, kind, name, _ in t.kept.get(MessageType.RESOURCE_OPERATION, ()):
         yield unsupported.RESOURCE_API, f"{group}.{kind}/{name}"
+    for peering in t.peerings.values():
+        if peering.unknown:
+            yield UNKNOWN, f"peering/{peering.name}"
+    for bundle in t.trust_bundles.values():
+        if bundle.unknown:
+            yield UNKNOWN, f"the trust bundle of peering/{bundle.peer_name}"
 
 
 def _rows(t: Tables) -> Iterator[tuple[str, Any, Any]]:
@@ -209,6 +254,8 @@ def _unshareable_table(t: Tables, release: Release) -> Refusal | None:
     for kind, name in chain(t.config_entries, t.kept.get(MessageType.CONFIG_ENTRY, ())):
         if not release.has(ENTRY_TYPES.get(kind, OpaqueEntry(kind)).NEEDS):
             return Refusal(f"the config entry {kind}/{name}")
+    if MessageType.FEATURE_GATES in t.kept and not release.has(Capability.FEATURE_GATES):
+        return Refusal("the feature gates of Consul 2.1")
     for record in () if is_opaque else t.kept:
         if not release.has(Capability.SCHEMA_1_16) or record == MessageType.CENSUS:
             return Refusal(f"records of type {record}")

@@ -130,7 +130,8 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
                 is_header = not record_offset
                 if not is_header and not begun:
                     if chunk[start] > _TYPE_MAX:
-                        raise FsmError(f"Unrecognized msg type {chunk[start]}")
+                        yield records  # an unknown record among them may be the cause
+                        raise _unknown_type(chunk[start])
                     skip()
                 skip()
                 record_offset = tell()
@@ -188,7 +189,7 @@ def _restore(tx: Transaction, number: int, body: memoryview) -> None:
     try:
         type_ = MessageType(number)
     except ValueError:
-        raise FsmError(f"Unrecognized msg type {number}: {explain_type(number)}") from None
+        raise _unknown_type(number) from None
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
         insert(tx, decode_large(body, row_type))
@@ -206,7 +207,19 @@ def _restore(tx: Transaction, number: int, body: memoryview) -> None:
     elif type_ in kept.TYPES:
         kept.restore(tx, type_, body)
     else:
-        raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
+        raise FsmError(
+            f"snapshot has a record of type {number} ({type_.name}), which cannot be restored"
+        )
+
+
+def row_type_of(number: int) -> Any:
+    """Returns the struct of a type of record whose unknown fields a restore drops, or None."""
+    return _ROWS[number][0] if number in _ROWS else None
+
+
+def _unknown_type(number: int) -> FsmError:
+    cause = "the snapshot is damaged" if number > _TYPE_MAX else explain_type(number)
+    return FsmError(f"Unrecognized msg type {number}: {cause}")
 
 
 def _tombstone(tx: Transaction, row: DirEntry) -> None:
@@ -247,7 +260,7 @@ def _federation(tx: Transaction, request: FederationStateRequest) -> None:
     tx.raise_to(FEDERATION_STATES, row.modify_index)
 
 
-_ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
+_ROWS: dict[int, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.REGISTER: (RegisterRequest, nodes.ensure_registration),
     MessageType.TOMBSTONE: (DirEntry, _tombstone),
     MessageType.SESSION: (Session, _session),

@@ -103,7 +103,8 @@ def test_all_that_would_break_a_peering_is_an_obstacle(snapshot: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "verdict"), [("1.20.1", "safe"), ("1.16.4+ent", "unsafe"), ("2.0.0", "unsafe")]
+    ("version", "verdict"),
+    [("1.20.1", "safe"), ("1.16.4+ent", "unsafe"), ("2.1.1", "safe"), ("2.2.0", "unsafe")],
 )
 def test_the_versions_of_other_datacenters_count(version: str, verdict: str) -> None:
     findings = Findings(

@@ -190,7 +190,7 @@ def random_lie(
     values = {
         "id": [tags_of(other)["id"], tags["id"].upper(), str(uuid.UUID(int=rng.getrandbits(128)))],
         "port": [*map(str, RELAY_PORTS), "8301", "70000"],
-        "build": ["1.8.7:", "1.16.4:", "1.16.4+ent:", "2.0.0:"],
+        "build": ["1.8.7:", "1.16.4:", "1.16.4+ent:", "2.2.0:"],
         "dc": ["dc1", "dc2", "dc9", "a.b"],
         "role": ["node"],
         "rc_tm": ["1ms"],

@@ -7,10 +7,20 @@ from pathlib import Path
 from proconsul.compat.releases import Support, support_of
 
 ROOT = Path(__file__).resolve().parents[3]
-VERSIONS = [f"1.{minor}.{patch}" for minor in range(8, 40) for patch in range(30)] + ["2.0.0"]
+VERSIONS = [
+    f"{major}.{minor}.{patch}"
+    for major, minors in ((1, range(8, 23)), (2, range(20)), (3, range(2)))
+    for minor in minors
+    for patch in range(30)
+]
 TESTED = [version for version in VERSIONS if support_of(version) is Support.TESTED]
 ACCEPTED = [version for version in VERSIONS if support_of(version) is not Support.REFUSED]
+EXPECTED = [version for version in VERSIONS if support_of(version) is Support.EXPECTED]
+UNTESTED = " and ".join(
+    sorted({each.rpartition(".")[0] for each in VERSIONS if support_of(each) is Support.UNTESTED})
+)
 LAST = ACCEPTED[-1].rpartition(".")[0]
+LAST_EXPECTED = EXPECTED[-1].rpartition(".")[0]
 
 
 def _section(page: str, title: str) -> str:
@@ -28,7 +38,8 @@ def test_the_table_says_what_the_code_decides() -> None:
     assert [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")] == [
         ["Consul", "Its client", "Its server", "A voter beside it", "Its secondary", "Its primary"],
         *([version, *[Support.TESTED] * 5] for version in TESTED),
-        [f"Others from 1.8 to {LAST}", *[Support.EXPECTED] * 5],
+        [f"Others from 1.8 to {LAST_EXPECTED}", *[Support.EXPECTED] * 5],
+        [UNTESTED, *[Support.UNTESTED] * 5],
         [
             f"After {LAST}, or Enterprise",
             "unknown",
@@ -43,5 +54,6 @@ def test_the_table_says_what_the_code_decides() -> None:
 def test_the_readme_names_the_same_versions() -> None:
     text = " ".join(_section("README.md", "Which versions of Consul").split())
     assert f"{Support.TESTED} with Consul {' and '.join(TESTED)}." in text
-    assert f"from 1.8 to {LAST} are {Support.EXPECTED}" in text
+    assert f"from 1.8 to {LAST_EXPECTED} are {Support.EXPECTED}" in text
+    assert f"{UNTESTED} are {Support.UNTESTED}" in text
     assert f"{Support.REFUSED} with versions after {LAST} and with Enterprise" in text

@@ -21,9 +21,9 @@ from proconsul.migration.report import MigrationReport, VersionGroup, build_repo
 from proconsul.util.command_errors import UsageError
 
 _VERDICTS = {
-    "safe": (0, "A rolling migration is safe."),
-    "unsafe": (2, "A rolling migration is NOT safe."),
-    "incomplete": (3, "The check is incomplete, so a rolling migration may NOT be safe."),
+    "safe": (0, "{} is safe."),
+    "unsafe": (2, "{} is NOT safe."),
+    "incomplete": (3, "{} may NOT be safe, because the check is incomplete."),
 }
 _NAMES_SHOWN = 5
 
@@ -48,7 +48,7 @@ def _examine(parsed: Parsed) -> Findings:
 
 
 @command(
-    string_flag("snapshot", "A snapshot file to check instead of the running datacenter."),
+    string_flag("snapshot", "Check a migration by this snapshot file, instead of a rolling one."),
     DECRYPT_FLAG,
     strings_flag("config-dir", "A configuration directory of one agent. May be repeated."),
     strings_flag("config-file", "A configuration file of that agent. May be repeated."),
@@ -74,7 +74,8 @@ def check(parsed: Parsed) -> int:
 
     $ proconsul migrate check -agent-only -config-dir /etc/consul.d
 
-    With a snapshot, no agent is needed:
+    Any version can migrate by snapshot instead. This checks the file, and needs
+    no agent:
 
     $ proconsul migrate check -snapshot backup.snap -config-dir /etc/consul.d
 
@@ -95,7 +96,11 @@ def check(parsed: Parsed) -> int:
         out_result(parsed, msgspec.to_builtins(report))
     else:
         _print(report)
-        if parsed["agent-only"]:
+        method = "A migration by this snapshot" if parsed["snapshot"] else "A rolling migration"
+        out(_VERDICTS[report.verdict][1].format(method))
+        if parsed["snapshot"] and findings.config is None:
+            out("This covers only the snapshot, and no agent's configuration.")
+        elif parsed["agent-only"]:
             out("This covers only this agent, and not the datacenter's state.")
         elif findings.other_agents and not parsed["agents-checked"]:
             names = _some(findings.other_agents)
@@ -123,7 +128,6 @@ def _print(report: MigrationReport) -> None:
     for title, lines in sections.items():
         if lines:
             out("\n  ".join([title, *lines]) + "\n")
-    out(_VERDICTS[report.verdict][1])
 
 
 def _version_line(row: VersionGroup) -> str:

@@ -147,6 +147,8 @@ def restore(parsed: Parsed) -> None:
     if not response.body:  # Consul makes no report
         return
     report = response.result()
+    for feature in report.lost_features or ():
+        out(f"Warning: this has lost its effect: {printable(feature)}")
     if not report.tokens_compared:
         out(
             "Tokens that were deleted after the snapshot work again, and these servers cannot tell"

@@ -44,7 +44,8 @@ class SnapshotOperations(ApiGroup[ClientT]):
         """Replaces the whole state of a datacenter by the snapshot in the body.
 
         `RevivedTokens` lists the deleted tokens that work again. `TokensCompared` is false if the
-        servers cannot tell. An encrypted snapshot is refused: decrypt it first.
+        servers cannot tell. After a restore with `force`, `LostFeatures` lists what has no effect
+        here. An encrypted snapshot is refused: decrypt it first.
 
         Permissions: acl:write.
 

@@ -16,6 +16,7 @@ class RestoreReport(Model):
 
     tokens_compared: bool = json_field("TokensCompared")
     revived_tokens: list[models.RevivedToken] = json_field("RevivedTokens")
+    lost_features: list[str] = json_field("LostFeatures")
 
 
 class RevivedToken(Model):

@@ -93,6 +93,7 @@ COMMAND_TYPES: dict[int, Any] = {
 COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
     MessageType.UPDATE_VIRTUAL_IP: Requirement("manual virtual IPs", Capability.VIRTUAL_IPS),
+    MessageType.FEATURE_GATES: Requirement("feature gates", Capability.FEATURE_GATES),
     MessageType.KEY_COPY: Requirement("shared keys", Capability.SHARED_KEYS),
     **dict.fromkeys(PEERING_COMMANDS, Requirement("peerings", Capability.PEERING)),
 }

@@ -64,6 +64,8 @@ class MessageType(IntEnum):
     RESOURCE_OPERATION = 42
     UPDATE_VIRTUAL_IP = 43
     CENSUS = 44
+    FEATURE_GATES = 45
+    """Consul 2.1 writes it with `IGNORE_UNKNOWN_TYPE_FLAG`. Its snapshots have it without."""
     GUARD = 63
     """Our own (`domain.log.guard`). At this number, older builds tell the operator to upgrade."""
     SERVICE_INTENTIONS = 120
@@ -91,4 +93,4 @@ def explain_type(number: int) -> str:
     """Returns the cause or the remedy for a type that `MessageType` lacks."""
     if number >= _FIRST_OF_ENTERPRISE:
         return "it is from Consul Enterprise, whose state proconsul cannot take over"
-    return "upgrade this server"
+    return "a later version of Consul or proconsul wrote it, so upgrade this server"

@@ -181,3 +181,5 @@ class RestoreReport(GoStruct, frozen=True):
 
     tokens_compared: bool = False
     revived_tokens: tuple[RevivedToken, ...] = ()
+    lost_features: tuple[str, ...] = ()
+    """After a forced restore: each feature without effect, with an entry that uses it."""

@@ -230,7 +230,8 @@ async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:
             encoded = b"".join([chunk async for chunk in chunks])
         report = msgspec.json.decode(encoded, type=prepared(RestoreReport))
     tokens = Rows(report.revived_tokens, json_view)
-    return api.json(req, {"TokensCompared": report.tokens_compared, "RevivedTokens": tokens})
+    fields = {"TokensCompared": report.tokens_compared, "RevivedTokens": tokens}
+    return api.json(req, {**fields, "LostFeatures": list(report.lost_features)})
 
 
 def _snapshot_request(api: HttpApi, req: ApiRequest, op: SnapshotOp) -> SnapshotRequest:

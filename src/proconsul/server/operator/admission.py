@@ -155,7 +155,7 @@ class QuorumGuard:
         for server in servers:
             if leader and leader[0] == server.id and not may_vote(server):
                 return Refusal(
-                    f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
+                    f"the leader {server.node} runs Consul Enterprise or a version after 2.1 "
                     f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
                 )
         older = [server for server in servers if not server.has(Capability.PEERING)]

@@ -17,6 +17,7 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease
@@ -242,7 +243,7 @@ class Snapshots:
                 )
             if meta.version > SNAPSHOT_VERSION:
                 raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
-            await self._check(state, force=force)
+            lost = await self._check(state, force=force)
             await self._gate.handle(SNAPSHOT_RESTORE)
             if amendments := list(filter(None, self._amendments())):
                 index = max(meta.index, self._raft.applied_index)
@@ -250,10 +251,16 @@ class Snapshots:
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             restore = partial(self._replace, meta, state, for_state.pop_all())
-        return await self._context.shield.run(restore, "restore")
+        for feature in lost:
+            log.warning("restoring a snapshot in which this loses its effect: %s", feature)
+        report = await self._context.shield.run(restore, "restore")
+        return replace(report, lost_features=lost)
 
-    async def _check(self, state: BinaryIO, *, force: bool) -> None:
-        """Refuses a snapshot that a server in Raft could not share, or that needs `force`."""
+    async def _check(self, state: BinaryIO, *, force: bool) -> tuple[str, ...]:
+        """Returns the features that a forced restore loses.
+
+        Refuses a snapshot that a server in Raft could not share, or that needs `force`.
+        """
         older = [
             server
             for server in self._context.raft_servers().replicas
@@ -265,25 +272,24 @@ class Snapshots:
             tables, ineffective = examine(iter(lambda: state.read(READ_BYTES), b""))
             return _obstacle(tables, older), ineffective
 
-        if force and not older:
-            log.warning("restoring a snapshot without checking it for unsupported features")
-            return
         try:
             refusal, ineffective = await asyncio.to_thread(search)
         except FsmError as error:
             raise errors.RestoreError(f"failed to restore snapshot: {error}") from error
         if refusal:
             raise errors.RestoreError(refusal.reason)
-        if ineffective and not force:
-            features = "".join(
-                f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
-                for feature, entries in ineffective
-            )
+        lost = tuple(
+            f"{feature} ({entries[0]!r:.200}, {len(entries)} in all)"
+            for feature, entries in ineffective
+        )
+        if lost and not force:
+            features = "".join(f"{feature}. " for feature in lost)
             raise DomainError(
                 f"nothing was restored, because parts of the snapshot would lose their effect. {features}"
                 "`proconsul migrate check -snapshot FILE` lists them. To restore it anyway, send "
                 "`proconsul snapshot restore -force` or PUT /v1/snapshot?force to an agent of proconsul"
             )
+        return lost
 
     async def _replace(self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack) -> RestoreReport:
         """Replaces the state, closes `files`, and begins the leader routines again. Raises `DomainError`."""

@@ -312,7 +312,10 @@ def _consul(name: str, version: str) -> Member:
 
 @pytest.mark.parametrize(
     ("version", "votes"),
-    [("1.8.7", True), ("1.10.12", True), ("1.16.4", True), ("1.16.4+ent", False), ("2.0.0", False)],
+    [
+        *((version, True) for version in ("1.8.7", "1.10.12", "1.16.4", "2.0.4", "2.1.1")),
+        *((version, False) for version in ("1.16.4+ent", "2.1.1+ent", "1.23.0", "2.2.0", "3.0.0")),
+    ],
 )
 async def test_a_server_whose_log_we_cannot_apply_is_not_promoted(
     version: str, votes: bool
@@ -327,7 +330,7 @@ async def test_a_server_whose_log_we_cannot_apply_is_not_promoted(
 
 
 async def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
-    members = [_member("s1"), _member("s2"), _consul("s3", "2.0.0")]
+    members = [_member("s1"), _member("s2"), _consul("s3", "2.2.0")]
     cluster = _Cluster(members, list(map(_peer, members)))
     pilot = _pilot(cluster)
     for healthy, done in (("s3", []), ("s2", [("demote", members[2].tags["id"])])):
@@ -346,7 +349,7 @@ async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
         found = server_tags(config, wan=wan)
         if config.identity.node_name == "later":
             del found["proconsul"]
-            found["build"] = "2.0.0:abc"
+            found["build"] = "2.2.0:abc"
         return found
 
     monkeypatch.setattr(gossip, "server_tags", tags)
@@ -361,7 +364,7 @@ async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
         peer = first.raft.configuration()[0].servers[-1]
         assert (peer.id, peer.suffrage) == (later.config.identity.node_id, Suffrage.NONVOTER)
         assert not first.raft._may_elect(peer.address)
-    assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
+    assert "later runs Consul 2.2.0 and gets no vote" in log.error.call_args.args[1]
 
 
 @pytest.mark.slow

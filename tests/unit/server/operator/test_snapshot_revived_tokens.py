@@ -74,14 +74,18 @@ async def test_exactly_the_tokens_that_work_again_are_named(
     ]
     assert f"revived a deleted token: accessor={deleted.accessor_id}" in caplog.text
     assert secret not in caplog.text
-    assert await restore(server, archive) == {"TokensCompared": True, "RevivedTokens": []}
+    assert await restore(server, archive) == {
+        "TokensCompared": True,
+        "RevivedTokens": [],
+        "LostFeatures": [],
+    }
 
 
 async def test_a_new_cluster_cannot_tell(cluster: Cluster, tmp_path: Path) -> None:
     await create(cluster.first)
     async for new in started_primary(tmp_path / "new"):
         report = await restore(new.first, await save(cluster.first))
-    assert report == {"TokensCompared": False, "RevivedTokens": []}
+    assert report == {"TokensCompared": False, "RevivedTokens": [], "LostFeatures": []}
 
 
 async def test_an_encrypted_snapshot_is_refused_with_the_remedy(cluster: Cluster) -> None:

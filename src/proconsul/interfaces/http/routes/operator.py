@@ -198,7 +198,8 @@ OPERATIONS = (
         description=(
             "Replaces the whole state of a datacenter by the snapshot in the body. `RevivedTokens` "
             "lists the deleted tokens that work again. `TokensCompared` is false if the servers cannot "
-            "tell. An encrypted snapshot is refused: decrypt it first."
+            "tell. After a restore with `force`, `LostFeatures` lists what has no effect here. "
+            "An encrypted snapshot is refused: decrypt it first."
         ),
         needs=["acl:write"],
         supports=Supports.DC,

@@ -1,0 +1,66 @@
+"""Follows "Migrate by snapshot" of docs/how-to/migrating.md, with the record that Consul 2.1 adds."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.current.snapshot_site import TO_ADMIN, TO_DB, MeshedSite, meshed_site
+from tests.interop.acl_support import acl_ready, call, call_json, cli
+from tests.interop.agent_support import OURS, AgentProcess, until
+from tests.support.kept_records import FEATURE_GATES, state_in, with_records
+
+pytestmark = pytest.mark.peer
+
+
+def _roots(agent: AgentProcess) -> tuple[str, list[str]]:
+    roots = call_json(agent, "GET", "/v1/connect/ca/roots")
+    return roots["TrustDomain"], [root["RootCert"] for root in roots["Roots"]]
+
+
+def _migrate(mesh: MeshedSite, snapshot: Path) -> None:
+    server = mesh.site.server
+    clients = mesh.site.clients.values()
+    files = f"-config-file={mesh.near.path / 'agent.json'}"
+    checked = cli(mesh.near, OURS, "migrate", "check", "-agent-only", files)
+    assert checked[0] == 0, checked
+    snapshot.write_bytes(with_records(mesh.snapshot(), FEATURE_GATES))
+    for agent in (server, *clients):
+        agent.stop(signal.SIGTERM)
+    config = f"-config-file={server.path / 'agent.json'}"
+    checked = cli(server, OURS, "migrate", "check", f"-snapshot={snapshot}", config)
+    assert checked[0] == 0, checked
+    assert mesh.reaches(TO_DB)
+
+    for name in ("raft", "serf/local.snapshot", "server_metadata.json"):
+        (server.path / "data" / name).rename(snapshot.with_name(Path(name).name))
+    server.command = OURS
+    acl_ready(server.start())
+    restored = cli(server, OURS, "snapshot", "restore", str(snapshot))
+    assert restored[0] == 0, restored
+    assert mesh.reaches(TO_DB)
+    for client in clients:
+        client.command = OURS
+        client.start()
+
+
+def test_keys_tokens_and_the_mesh_work_after_a_migration_by_snapshot(tmp_path: Path) -> None:
+    with meshed_site(tmp_path) as mesh:
+        roots = _roots(mesh.site.server)
+        _migrate(mesh, tmp_path / "final.snap")
+
+        client = mesh.near
+        until(lambda: call(client, "GET", "/v1/kv/app/colour?raw", token=mesh.reader)[2] == "blue")
+        assert call(client, "GET", "/v1/kv/private", token=mesh.reader)[0] == 403
+        assert _roots(client) == roots
+        assert FEATURE_GATES in state_in(mesh.snapshot())[1]
+
+        # Only Envoys that follow the new agents notice this change.
+        assert not mesh.reaches(TO_ADMIN)
+        mesh.intend("admin", "allow")
+        until(lambda: mesh.reaches(TO_ADMIN))
+        until(lambda: mesh.reaches(TO_DB))
+        mesh.intend("db", "deny")
+        until(lambda: not mesh.reaches(TO_DB))
