@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import shlex
@@ -271,7 +272,7 @@ def test_a_stolen_shop_is_replaced_with_the_services_from_before_its_upgrade(
     s1 = federation["s1"]
     t1 = federation["t1"]
     with monkeypatch.context() as older:
-        older.setattr(DeclarationReporter, "trigger", lambda _: None)
+        older.setattr(DeclarationReporter, "_report", lambda _: asyncio.sleep(0))
         add(t1, "till -port 8080")
         federation.sleep(5)
     assert row_at(s1, t1) is None
