@@ -83,7 +83,8 @@ def test_two_shells_do_not_run_the_same_part(root: Path) -> None:
 
 
 def test_a_failure_ends_the_gate_and_the_next_attempt_begins_anew(root: Path) -> None:
-    first, last = Part("first", "good"), Part("last", "good")
+    first = Part("first", "good")
+    last = Part("last", "good")
     check = ReleaseCheck(root, "again")
     assert not gate.run_gate(check, [first, Part("second", "bad"), last], ())
     assert not check.runs(last)
