@@ -30,7 +30,7 @@ NOT_SENT = {
     "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
     "Gateway.Defaults", "Backend.Limits", "Limits.PassiveHealthCheck", "TLS.ECDHCurves",
     "Outliers.Consecutive5xx", "Outliers.ConsecutiveGatewayFailure",
-    "Outliers.EnforcingConsecutiveGatewayFailure",
+    "Outliers.EnforcingConsecutiveGatewayFailure", "Definition.SessionName",
     # The gateway is sent without listeners instead.
     "Filters.JWT", "Listener.Default", "Listener.Override", "Gateway.TLS", "ListenerTLS.SDS",
     "Gateway.ExtAuthz", "Filters.ExtAuthz", "HeaderMatch.Invert", "QueryMatch.Invert",

@@ -113,7 +113,11 @@ def test_a_byte_order_mark_is_skipped(tmp_path: Path) -> None:
 def test_no_other_module_builds_a_trust_store() -> None:
     calls = rb"SSLContext\(|create_default_context|load_verify_locations|load_cert_chain|grpc\.ssl_"
     root = Path(proconsul.__file__).parent
-    found = [
-        str(p.relative_to(root)) for p in root.rglob("*.py") if re.search(calls, p.read_bytes())
-    ]
+    found = {
+        str(path.relative_to(root)): uses
+        for path in root.rglob("*.py")
+        if (uses := re.findall(calls, path.read_bytes()))
+    }
+    # That context only tries a curve, and makes no connection.
+    assert found.pop("net/curves.py") == [b"SSLContext("]
     assert [name for name in found if not name.startswith("testing/")] == ["net/trust.py"]

@@ -439,7 +439,7 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     os_service: Annotated[str | UnsetType, Capability.SCHEMA_1_16] = field(
         default=UNSET, name="OSService"
     )
-    session_name: Annotated[str | UnsetType, Capability.SESSION_CHECKS] = UNSET
+    session_name: Annotated[str | UnsetType, Capability.SESSION_CHECKS, Tag.DROPPABLE] = UNSET
 
     @property
     def kind(self) -> str:
