@@ -23,11 +23,11 @@ def gateways_for_consul(
     """
     closed: set[str] = set()
     for entry in stored:
-        if isinstance(entry, c.HTTPRouteConfigEntry) and _has_ignored_restriction(entry):
+        if isinstance(entry, c.HTTPRouteConfigEntry) and has_ignored_restriction(entry):
             closed.update(go_lower(parent.name) for parent in entry.parents or ())
         elif isinstance(entry, c.APIGatewayConfigEntry):
             lacks_files = not reads_files and entry.certificates(c.FILE_SYSTEM_CERTIFICATE)
-            if lacks_files or entry.has_later_protocol or _has_ignored_restriction(entry):
+            if lacks_files or entry.has_later_protocol or has_ignored_restriction(entry):
                 closed.add(go_lower(entry.name))
     return [
         _emptied(entry)
@@ -37,7 +37,8 @@ def gateways_for_consul(
     ]
 
 
-def _has_ignored_restriction(entry: c.ConfigEntry) -> bool:
+def has_ignored_restriction(entry: c.ConfigEntry) -> bool:
+    """Returns True if Consul 1.16 would serve a gateway or route without one of its restrictions."""
     is_unreadable = has_unreadable_restriction(entry, CONSUL_1_16.capabilities)
     return is_unreadable or bool(entry.jwt_providers())
 

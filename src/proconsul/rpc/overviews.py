@@ -140,7 +140,7 @@ async def _backends_by_gateway(call: RpcCaller, where: dict[str, Any]) -> dict[s
 
 async def _gateway_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -> str:
     """An API gateway has the metrics of HTTP only if all its listeners do."""
-    query = mesh.ConfigEntryQuery(kind=APIGatewayConfigEntry.KIND, name=name, **where)
+    query = mesh.entry_query(APIGatewayConfigEntry.KIND, name, **where)
     entry = (await call(methods.CONFIG_ENTRY_GET, query)).entry
     listeners = entry.listeners if isinstance(entry, APIGatewayConfigEntry) else None
     return (

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec import UNSET, UnsetType, field
 
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.catalog.types import MeshGatewayConfig, ServiceName
 from proconsul.domain.options import QueryOptions
+
+_OWN_CAPABILITIES = THIS_BUILD.capabilities.to_tag()
 
 
 class ConfigEntryQuery(QueryOptions, frozen=True, gc=False):
@@ -15,6 +20,13 @@ class ConfigEntryQuery(QueryOptions, frozen=True, gc=False):
     kind: str = ""
     name: str = ""
     datacenter: str = ""
+    capabilities: str | UnsetType = UNSET
+    """Only ours: what the caller can read, as in the tag `caps`. 0.2.0 omits it."""
+
+
+def entry_query(kind: str, name: str = "", **options: Any) -> ConfigEntryQuery:
+    """Returns a request that also gets the gateways and routes which 0.2.0 would misread."""
+    return ConfigEntryQuery(kind=kind, name=name, capabilities=_OWN_CAPABILITIES, **options)
 
 
 class ServiceId(GoStruct, frozen=True, gc=False):

@@ -19,7 +19,7 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
-from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.domain.mesh.requests import entry_query
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import (
     HttpError,
@@ -97,7 +97,7 @@ def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
         return api.json(req, Row(out.entry, json_view), api.meta(out), cache=True)
 
-    request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
+    request = entry_query(kind, name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
 
 
@@ -107,7 +107,7 @@ async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> R
     options = query_options(req, api.config)
     options.pop("filter", None)
     try:
-        out = await api.agent.rpc(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options))
+        out = await api.agent.rpc(methods.CONFIG_ENTRY_LIST, entry_query(kind, **options))
     except UnknownKindError:
         if name is None:  # this version of Consul cannot store the kind
             return await empty_list(api, req)
@@ -130,7 +130,7 @@ def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
         rows = Rows(out.entries, json_view)
         return api.json(req, rows, api.meta(out), cache=True)
 
-    request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))
+    request = entry_query(kind, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_LIST, request, render)
 
 
@@ -139,7 +139,7 @@ async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
     options = query_options(req, api.config)
     wanted = await load_filter(options.pop("filter"), type(make(kind, "")))
     method = methods.CONFIG_ENTRY_LIST
-    request = ConfigEntryQuery(kind=kind, **options)
+    request = entry_query(kind, **options)
     out = await api.within_max_stale(method, request, await api.agent.rpc(method, request))
     entries = await run_steps(wanted.select(list(out.entries)))
     return api.json(req, Rows(entries, json_view), api.meta(out))

@@ -9,8 +9,10 @@ from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import THIS_BUILD, announced_by
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.branch_config.readable import readable_entries
 from proconsul.domain.codec.unknown_fields import decode_whole, encode_whole
 from proconsul.domain.consul_gateways import gateways_for_consul
 from proconsul.domain.errors import UnknownKindError
@@ -23,6 +25,7 @@ from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
 from proconsul.domain.mesh.config_entries.resolve import Find, resolve
 from proconsul.domain.mesh.edge.readers import with_gateways
 from proconsul.domain.mesh.intentions.entries import for_consul
+from proconsul.domain.requirements import has_unreadable_restriction
 from proconsul.mesh.config_entries.denials import read_denied
 from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc.table import Call
@@ -34,6 +37,9 @@ from proconsul.state.watch import QueryResult
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
+
+_EDGE_KINDS = (c.API_GATEWAY, c.HTTP_ROUTE)
+"""An agent gets none of these that it would serve without a restriction, just as an older branch (ADR 76)."""
 
 
 class ConfigEntryReads:
@@ -69,7 +75,8 @@ class ConfigEntryReads:
         def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
-            return ce.ConfigEntryResponse(entry=entry)
+            is_misread = entry is not None and _is_misread(entry, _known_to(request))
+            return ce.ConfigEntryResponse(entry=None if is_misread else entry)
 
         query = partial(
             self._context.store.config_entries.read,
@@ -85,6 +92,7 @@ class ConfigEntryReads:
 
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.
         hidden = c.LATER_KINDS - {kind}
+        known = _known_to(request)
 
         def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
             stored = self._context.store.config_entries
@@ -101,6 +109,8 @@ class ConfigEntryReads:
                         entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
                     ),
                 )
+            if known != THIS_BUILD.capabilities and kind in _EDGE_KINDS:
+                shown = yield from readable_entries(shown, known)
             response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))
             return acl.result(index, response, watch)
 
@@ -180,6 +190,15 @@ def _shown_certificates(
 ) -> list[c.ConfigEntry]:
     served = with_gateways(certificates, store.tables.config_entries.values())
     return [certificate.shown_to(authorizer) for certificate in served]
+
+
+def _known_to(request: m.ConfigEntryQuery) -> Capability:
+    return announced_by(request.capabilities or "")
+
+
+def _is_misread(entry: c.ConfigEntry, known: Capability) -> bool:
+    is_older = known != THIS_BUILD.capabilities
+    return is_older and entry.KIND in _EDGE_KINDS and has_unreadable_restriction(entry, known)
 
 
 def _for_consul_secondary(

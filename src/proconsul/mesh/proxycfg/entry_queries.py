@@ -15,7 +15,7 @@ from proconsul.domain.mesh.config_entries.gateway_policy import (
     GATEWAY_POLICY,
     GatewayPolicyConfigEntry,
 )
-from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.domain.mesh.requests import entry_query
 from proconsul.mesh.proxycfg.fetch import UNKNOWN_KIND_S
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.rpc import methods
@@ -23,7 +23,7 @@ from proconsul.rpc import methods
 
 async def entry(query: ProxyQuery, kind: str, name: str) -> ConfigEntry:
     """Returns an entry, or an empty one of the base class if it does not exist."""
-    request = ConfigEntryQuery(kind=kind, name=name)
+    request = entry_query(kind, name)
     try:
         found = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
     except UnknownKindError:
@@ -34,7 +34,7 @@ async def entry(query: ProxyQuery, kind: str, name: str) -> ConfigEntry:
 async def entries_by_name(query: ProxyQuery, kind: str) -> dict[str, Any]:
     """Returns the entries of a kind that the token may read. They have that kind's class."""
     try:
-        response = await query.next(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind))
+        response = await query.next(methods.CONFIG_ENTRY_LIST, entry_query(kind))
     except UnknownKindError:
         return await _previous_result(query) or {}
     return {row.name: row for row in response.entries if kind == row.KIND}

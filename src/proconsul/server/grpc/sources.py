@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import UNSET
 
-from proconsul.domain.mesh.requests import ConfigEntryQuery
+from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -89,7 +89,7 @@ async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int
         response = await call(methods.CATALOG_SERVICE_LIST, DCSpecificRequest(**options))
         rows = [service.name for service in response.services or ()]
     else:
-        query = ConfigEntryQuery(kind=subject.kind, **options)
+        query = entry_query(subject.kind, **options)
         response = await call(methods.CONFIG_ENTRY_LIST, query)
         name = subject.name.lower()
         rows = [entry for entry in response.entries or () if name in {"", entry.name.lower()}]

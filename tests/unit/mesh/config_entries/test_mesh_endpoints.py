@@ -38,6 +38,7 @@ from proconsul.runtime.wakeup import Signal
 from proconsul.server.reads import RequestError
 from proconsul.settings.acl import AclSettings
 from tests.support.configs import changed
+from tests.support.edge_entries import gateway, http_route, rule
 from tests.support.endpoint_support import ServerInMemory, authorizer_for, only_ok, registration
 
 SERVICE = {"Kind": "service-defaults", "Name": "ok-web", "Protocol": "http"}
@@ -464,3 +465,22 @@ def test_the_metadata_that_all_intentions_of_an_entry_repeat_is_limited() -> Non
     entry = {"Kind": "service-intentions", "Name": "web", "Meta": meta, "Sources": sources}
     with pytest.raises(RequestError, match="Meta in all Sources"):
         MeshServerInMemory().write(entry)
+
+
+def test_an_older_agent_gets_no_gateway_and_no_routes_whose_restriction_it_would_ignore() -> None:
+    server = MeshServerInMemory()
+    opting_in = rule("web", prefix="/admin", Filters={"ExtAuthz": {"Enabled": True}})
+
+    def seen(query: Any) -> tuple[bool, int]:
+        found = server.call(methods.CONFIG_ENTRY_GET, query(kind="api-gateway", name="edge"))
+        routes = server.call(methods.CONFIG_ENTRY_LIST, query(kind="http-route"))
+        return found.entry is not None, len(routes.entries)
+
+    server.write(gateway())
+    server.write(http_route("open"))
+    assert seen(m.ConfigEntryQuery) == (True, 1)
+    server.write(http_route("admin", opting_in))
+    assert seen(m.ConfigEntryQuery) == (True, 0)
+    server.write(gateway() | {"ExtAuthz": {"Enabled": False}})
+    assert seen(m.ConfigEntryQuery) == (False, 0)
+    assert seen(m.entry_query) == (True, 2)

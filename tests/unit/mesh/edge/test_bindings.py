@@ -96,6 +96,19 @@ def test_consuls_agents_get_no_routes_for_a_listener_that_needs_jwts() -> None:
     assert reasons(state.find(c.HTTP_ROUTE, "admin")) == ["Accepted", "JWTProvidersNotFound"]
 
 
+def test_consuls_agents_get_no_routes_for_a_listener_whose_restriction_they_would_ignore() -> None:
+    not_staff = {"Headers": [{"Match": "present", "Name": "x-staff", "Invert": True}]}
+    inverted = http_route(
+        "inverted",
+        rule("web") | {"Matches": [not_staff]},
+        Parents=[{"Name": "edge", "SectionName": "b"}],
+    )
+    edge = gateway(listener("a", 1), listener("b", 2))
+    assert _bound(_settled(edge, http_route("open"), inverted)) == {"a": ["open"], "b": []}
+    authorized = edge | {"ExtAuthz": {"Enabled": True}}
+    assert _bound(_settled(authorized, http_route("open"))) == {"a": [], "b": []}
+
+
 def test_a_conflict_ends_with_the_second_tcp_route() -> None:
     second = tcp_route("second", "cache")
     state = _settled(gateway(listener("a", 1, Protocol="tcp")), tcp_route("first", "db"), second)

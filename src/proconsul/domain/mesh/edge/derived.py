@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.mesh.config_entries.api_gateway import (
     BOUND_API_GATEWAY,
     APIGatewayConfigEntry,
@@ -38,7 +39,6 @@ from proconsul.domain.mesh.edge.binding import (
     Referents,
     RouteEntry,
     backends_of,
-    listener_providers,
 )
 from proconsul.domain.mesh.edge.routers import RouterConditions
 
@@ -108,7 +108,7 @@ def bound_entry(
     for bound in binding.listeners:
         working = _working_routes(bound)
         routes |= working
-        shown = list(working) if _is_safe_for_consul(bound) else []
+        shown = list(working) if _is_safe_for_consul(binding.gateway, bound) else []
         listeners.append(
             BoundAPIGatewayListener(
                 bound.listener.name, shown or None, list(bound.certificates) or None
@@ -128,12 +128,13 @@ def bound_entry(
     return stored if stored and _unordered(stored) == _unordered(wanted) else wanted
 
 
-def _is_safe_for_consul(bound: ListenerBinding) -> bool:
-    """Returns False if an agent of Consul would serve the listener without its certificate or its JWTs."""
-    needs_jwt = listener_providers(bound.listener) or any(
-        attachment.route.entry.jwt_providers() for attachment in bound.attachments
-    )
-    return not needs_jwt and not bound.lacks_certificate
+def _is_safe_for_consul(gateway: APIGatewayConfigEntry, bound: ListenerBinding) -> bool:
+    """Returns False if an agent of Consul would ignore the listener's certificate or a restriction."""
+    entries = [
+        replace(gateway, listeners=[bound.listener]),
+        *(attachment.route.entry for attachment in bound.attachments),
+    ]
+    return not bound.lacks_certificate and not any(map(has_ignored_restriction, entries))
 
 
 def _working_routes(bound: ListenerBinding) -> dict[ResourceReference, CheckedRoute]:
