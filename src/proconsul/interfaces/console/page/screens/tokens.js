@@ -78,7 +78,8 @@ function byName(a, b) {
 function tokenList(all, dc) {
   const rows = searched(
     all,
-    (row) => `${row.AccessorID} ${row.Name ?? ""} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
+    (row) =>
+      `${row.AccessorID} ${row.Name ?? ""} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
   );
   return html`
     <section class="card">
