@@ -48,7 +48,9 @@ ENTRY_KINDS = (
     "service-resolver,terminating-gateway"
 )
 STATE = {
-    "files": "find /etc /run/proconsul* /var/lib/proconsul-sockets -printf '%p %m %u:%g\\n'",
+    # A splicer's directory gets another name at each start, so these are counted.
+    "files": "find /etc /run/proconsul* /var/lib/proconsul-sockets -printf '%p %m %u:%g\\n'"
+    " | sed -E 's/(proconsul-splicer-)[a-z0-9_]+/\\1/' | sort | uniq -c",
     "contents": "find /etc -type f -exec md5sum {} +",
     "hosts": "cat /etc/hosts",
     "units": "systemctl list-units --all --plain --no-legend 'proconsul*' | awk '{print $1, $3}'",
