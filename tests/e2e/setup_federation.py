@@ -12,7 +12,7 @@ from tests.e2e.typed_machines import Machine, only_gateways, some_machines, unti
 from tests.support import peers
 
 HEAL_S = 120.0
-CALL = "curl -sS -m 10 localhost:5000"
+CALL = "curl -fsS -m 10 localhost:5000"
 GET = "curl -sS -m 10 -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500/v1"
 WITH_BUILD = 'proconsul() { PYTHONPATH=$BUILD python -m proconsul "$@"; }'
 _STARTS = {
