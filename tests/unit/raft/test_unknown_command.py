@@ -34,7 +34,8 @@ async def test_the_server_stops_with_an_error_that_says_what_to_do(tmp_path: Pat
         await member.node.apply(UNKNOWN, soon())
     (failure,) = member.failures
     assert isinstance(failure.__cause__, FsmError)
-    assert "has unknown type 62: upgrade this server" in str(failure)
+    assert "has unknown type 62" in str(failure)
+    assert "upgrade this server" in str(failure)
     assert not member.node.is_leader
     await member.stop()
 

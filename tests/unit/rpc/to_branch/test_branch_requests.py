@@ -27,6 +27,7 @@ SUSPICIOUS = re.compile(r"(token|secret|passw|jwt|key|acl|cred|bearer|proof)\w*$
 NO_CREDENTIALS = {
     "ACLTokenGetRequest.token_id_type",
     "ACLAuthMethodSetRequest.auth_method.token_locality",
+    "ACLAuthMethodSetRequest.auth_method.token_name_format",
     "CARequest.roots.private_key_type",
     "DeclareRequest.row.key_id",
     "KVSRequest.dir_ent.key",
