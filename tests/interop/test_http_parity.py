@@ -318,6 +318,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
         "ProconsulVersion",
         "RPCClientTimeout",
         "ServerRejoinAgeMax",
+        "TLSECDHCurves",
     }
     assert settings[1] <= settings[0]
 

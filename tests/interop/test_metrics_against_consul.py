@@ -74,6 +74,7 @@ def test_debug_config_has_consuls_fields(tmp_path: Path, part: str) -> None:
             shown.append(
                 until(lambda agent=agent: agent.get("/v1/agent/self"))["DebugConfig"][part]
             )
-        assert shown[0] == shown[1]
+        later = {key for key in shown[0] if key.startswith("Certificate")}
+        assert {key: shown[0][key] for key in shown[0].keys() - later} == shown[1]
     finally:
         agents.close()

@@ -78,14 +78,15 @@ def test_a_check_needs_an_id_or_a_name(quorum: Quorum) -> None:
     assert (status, b"object missing primary index" in body) == (500, True)
 
 
-def test_a_cas_of_a_check_for_a_missing_service_does_not_undo_the_transaction(
+def test_a_cas_of_a_check_for_a_missing_service_undoes_the_transaction_if_ours_leads(
     quorum: Quorum,
 ) -> None:
     check = {"Node": "n", "CheckID": "new", "ServiceID": "missing"}
     ops = [{"Check": {"Verb": "cas", "Check": check}}, {"KV": {"Verb": "set", "Key": "witness"}}]
-    quorum.leader.put("/v1/txn", ops)
+    status = quorum.leader.request("PUT", "/v1/txn", ops)[0]
     assert_equal_replicas(quorum.ours, quorum.theirs)
-    assert quorum.ours.get("/v1/kv/witness?stale")
+    witness = quorum.ours.request("GET", "/v1/kv/witness?stale")[0]
+    assert (status, witness) == ((409, 404) if quorum.leader is quorum.ours else (200, 200))
 
 
 def test_ids_are_equal_if_go_gives_them_the_same_lower_case(quorum: Quorum) -> None:

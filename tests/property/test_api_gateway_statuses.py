@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.edge.status_planner import DerivedWrite, StatusPlanner
 from proconsul.mesh.config_entries.transition import content
@@ -92,4 +93,5 @@ def test_statuses_converge_in_one_round_and_never_undo_a_write(histories: int) -
             state.settle()
             assert _users_entries(state) == before, seed
             names = {name for _, name in state.fsm.store.tables.config_entries}
-            assert run_to_completion(StatusPlanner(state.find, "dc1").plan(names, 0)) == [], seed
+            fresh = StatusPlanner(state.find, "dc1", has_ignored_restriction)
+            assert run_to_completion(fresh.plan(names, 0)) == [], seed

@@ -6,6 +6,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -68,7 +69,7 @@ class EdgeState:
 
     def __init__(self, *entries: Json) -> None:
         self.fsm = Fsm()
-        self.planner = StatusPlanner(self.find, "dc1")
+        self.planner = StatusPlanner(self.find, "dc1", has_ignored_restriction)
         self._indexes = count(1)
         self._changed: set[str] = set()
         for entry in entries:

@@ -10,6 +10,7 @@ import logging
 from functools import partial
 
 from proconsul.domain.codec.unknown_fields import encode_whole
+from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -51,7 +52,9 @@ async def _run(context: ServerContext) -> None:
         changed = store.changed_since(version, CONFIG_ENTRIES)
         version = store.version
         if planner is None or changed is None:
-            planner = StatusPlanner(store.config_entries.find, context.datacenter)
+            planner = StatusPlanner(
+                store.config_entries.find, context.datacenter, has_ignored_restriction
+            )
             changed = {name for kind, name in store.tables.config_entries if kind in PLANNED_KINDS}
         writes = await run_steps(planner.plan(changed, context.unix_ns()))
         refusals: list[str] = []

@@ -7,14 +7,13 @@ therefore rewrites nothing that is already true, even if Consul wrote it.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.types import ServiceName
-from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.mesh.config_entries.api_gateway import (
     BOUND_API_GATEWAY,
     APIGatewayConfigEntry,
@@ -100,15 +99,24 @@ def _statement(condition: StatusCondition) -> tuple[object, ...]:
 
 
 def bound_entry(
-    binding: GatewayBinding, stored: BoundAPIGatewayConfigEntry | None
+    binding: GatewayBinding,
+    stored: BoundAPIGatewayConfigEntry | None,
+    is_unsafe: Callable[[ControlledEntry], bool],
 ) -> BoundAPIGatewayConfigEntry:
-    """Returns the entry from which Consul's agents configure a gateway, with the stored index."""
+    """Returns the entry from which Consul's agents configure a gateway, with the stored index.
+
+    A listener gets no routes if `is_unsafe` holds for its gateway or for one of its routes.
+    """
     listeners = []
     routes: dict[ResourceReference, CheckedRoute] = {}
     for bound in binding.listeners:
         working = _working_routes(bound)
         routes |= working
-        shown = list(working) if _is_safe_for_consul(binding.gateway, bound) else []
+        entries = (
+            replace(binding.gateway, listeners=[bound.listener]),
+            *(attachment.route.entry for attachment in bound.attachments),
+        )
+        shown = [] if bound.lacks_certificate or any(map(is_unsafe, entries)) else list(working)
         listeners.append(
             BoundAPIGatewayListener(
                 bound.listener.name, shown or None, list(bound.certificates) or None
@@ -126,15 +134,6 @@ def bound_entry(
         modify_index=stored.modify_index if stored else 0,
     )
     return stored if stored and _unordered(stored) == _unordered(wanted) else wanted
-
-
-def _is_safe_for_consul(gateway: APIGatewayConfigEntry, bound: ListenerBinding) -> bool:
-    """Returns False if an agent of Consul would ignore the listener's certificate or a restriction."""
-    entries = [
-        replace(gateway, listeners=[bound.listener]),
-        *(attachment.route.entry for attachment in bound.attachments),
-    ]
-    return not bound.lacks_certificate and not any(map(has_ignored_restriction, entries))
 
 
 def _working_routes(bound: ListenerBinding) -> dict[ResourceReference, CheckedRoute]:

@@ -6,7 +6,7 @@ changed. It does no I/O: `mesh.edge.statuses` commits the writes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import product
 from typing import NamedTuple, TypeAlias, cast
 
@@ -45,9 +45,13 @@ class DerivedWrite(NamedTuple):
 class StatusPlanner:
     """Follows the entries of one datacenter. `find` must return the same object until a write."""
 
-    def __init__(self, find: Find, datacenter: str) -> None:
+    def __init__(
+        self, find: Find, datacenter: str, is_unsafe: Callable[[c.ConfigEntry], bool]
+    ) -> None:
+        """`is_unsafe` is true for a gateway or route that an agent of Consul must not serve."""
         self._find = find
         self._datacenter = datacenter
+        self._is_unsafe = is_unsafe
         self._inputs: dict[_Key, dict[_Key, c.ConfigEntry | None]] = {}
         """What the last evaluation of each route or gateway has read."""
         self._readers: dict[_Key, set[_Key]] = {}
@@ -120,7 +124,7 @@ class StatusPlanner:
         updated = with_conditions(gateway, gateway_conditions(binding), now_ns)
         if updated is not gateway:
             self._add_write(key, c.UPSERT_WITH_STATUS_CAS, updated)
-        if (bound := bound_entry(binding, stored)) is not stored:
+        if (bound := bound_entry(binding, stored, self._is_unsafe)) is not stored:
             self._add_write(key, c.UPSERT_CAS, bound)
 
     def _add_write(self, key: _Key, op: str, entry: c.ConfigEntry) -> None:
