@@ -27,16 +27,19 @@ def proof_files(pattern: str = "*") -> tuple[str, ...]:
 
 
 def gate_parts() -> list[Part]:
-    """Returns the parts in their order. No two have the same test, except for the fresh Debian."""
+    """Returns the parts in their order. No two have the same test, except for the fresh Debian.
+
+    CI is last: it runs for every change, so it is the least likely to end the gate.
+    """
     return [
-        Part("gate/ci", "ci PROCONSUL_REQUIRE_PEERS=1"),
-        Part("gate/interop", f"interop {_BEYOND_CI}", proof_files("interop/test_*")),
         Part("gate/e2e", f"e2e {_BEYOND_CI}", proof_files("e2e/test_*")),
         Part("gate/soak", "soak-files", proof_files("*/soak_*")),
-        Part("gate/current", "interop-current", proof_files("current/*"), CONSUL),
         Part("gate/kubernetes", "interop-kubernetes", proof_files("kubernetes/*"), KUBERNETES),
+        Part("gate/current", "interop-current", proof_files("current/*"), CONSUL),
+        Part("gate/interop", f"interop {_BEYOND_CI}", proof_files("interop/test_*")),
         Part("gate/fresh-demo", "fresh-debian ARGS='bookworm user demo ONCE=1'"),
         Part("gate/fresh-test", "fresh-debian ARGS='bookworm user test'"),
+        Part("gate/ci", "ci PROCONSUL_REQUIRE_PEERS=1"),
     ]
 
 

@@ -22,11 +22,16 @@ SECTION = re.compile(r"(?s)<!-- (\S+) -->\n.*?<!-- end -->")
 
 
 def fill(page: str, results: Path, machine: str) -> str:
-    """Returns the page with the table of each part's last passed run. Runs marked as busy do not count."""
+    """Returns the page with the table of each part's last passed run. Runs marked as busy do not count.
+
+    A part without a run keeps its older table, whose caption names the commit.
+    """
 
     def replace(section: re.Match[str]) -> str:
         name = section[1]
         runs = [run for run in load_runs(results / name) if run.conditions.get("machine") != "busy"]
+        if not runs:
+            return section[0]
         blocks = []
         if passed := [run for run in runs if run.verdict == Verdict.PASSED]:
             blocks += [_table(passed[-1]), _caption(name, passed[-1], machine)]

@@ -249,3 +249,7 @@ def test_the_performance_page_has_a_section_for_each_benchmark() -> None:
     groups = ("bench/", "sizing/", "hold", "endurance")
     benchmarks = [part.name for part in all_parts() if part.name.startswith(groups)]
     assert sorted(performance.SECTION.findall(performance.PAGE.read_text())) == sorted(benchmarks)
+
+
+def test_the_performance_page_keeps_the_table_of_a_part_that_has_not_run(tmp_path: Path) -> None:
+    assert "| stale |" in performance_page(tmp_path)
