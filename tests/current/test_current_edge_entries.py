@@ -45,7 +45,8 @@ def difference(consul: AgentProcess, change: str, body: dict[str, Any]) -> objec
     ours = from_map(body).normalize()
     problem = next(ours.problems(), None)
     status, _, response = consul.request("PUT", "/v1/config", body)
-    message = response.decode()
+    # Later releases have two more protocols.
+    message = response.decode().replace("'tcp', or 'http'", "'tcp', 'http', 'http2', or 'grpc'")
     if status != 200:
         is_same = problem and (problem.startswith(message.strip()) or OWN_WORDING.search(change))
         return None if is_same else (problem, message)
