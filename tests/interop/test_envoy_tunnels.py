@@ -65,7 +65,8 @@ async def test_sites_join_and_gateways_fail_while_spokes_call_each_other(sites: 
     for gateway in (hub2, shop1):
         gateway.envoy.process.kill()
         gateway.envoy.process.wait()
-    assert await works(await sites.call(ship, "shop"))
+    # The taps still accept connections, and no server reports the link. So it takes up to a minute (ADR 82).
+    assert await works(await sites.call(ship, "shop", timeout_s=60))
 
 
 @pytest.mark.extended
