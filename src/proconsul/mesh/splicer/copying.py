@@ -120,7 +120,7 @@ async def reset_on_failure(*connections: BareSocket) -> AsyncIterator[None]:
     try:
         yield
     except ExceptionGroup as errors:  # Within `except*`, Python 3.11.2 would wrap a cancellation.
-        await asyncio.sleep(RESET_DELAY_S)
+        await asyncio.sleep(RESET_DELAY_S)  # noqa: ASYNC120 - an eviction resets the call itself
         for connection in connections:
             connection.reset()
         if errors.split(OSError)[1]:

@@ -113,7 +113,7 @@ async def changing_share(
         try:
             yield
         except (StateError, RequestError):  # After other errors, the write may still be applied.
-            await _release_unnamed(context)
+            await _release_unnamed(context)  # noqa: ASYNC120 - a cancelled call needs no error
             raise
         await _release_unnamed(context)
 
