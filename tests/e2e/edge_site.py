@@ -111,12 +111,19 @@ class EdgeSite:
         parts = urlsplit(url)
         is_secure = parts.scheme == "https"
         port = parts.port or (HTTPS_PORT if is_secure else HTTP_PORT)
-        stream = socket.create_connection((self.address, port), 30, (source, 0))
+        stream = socket.socket()
         if is_secure:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.load_verify_locations(self.authority.ca_file)
-            with stream:
-                stream = context.wrap_socket(stream, server_hostname=parts.hostname)
+            # It connects afterwards, because Python 3.11 leaks a socket that is wrapped after a reset.
+            stream = context.wrap_socket(stream, server_hostname=parts.hostname)
+        try:
+            stream.settimeout(30)
+            stream.bind((source, 0))
+            stream.connect((self.address, port))
+        except OSError:
+            stream.close()
+            raise
         connection = HTTPConnection(parts.netloc)
         connection.auto_open = 0
         connection.sock = stream
