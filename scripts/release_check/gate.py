@@ -8,7 +8,9 @@ from __future__ import annotations
 import time
 import tomllib
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
+from itertools import groupby
 
 from scripts.release_check.parts import CONSUL, KUBERNETES, ROOT, Part
 from scripts.release_check.results import PartRun, Verdict
@@ -18,6 +20,8 @@ MINUTES_MAX = 120
 PROOFS: dict[str, list[str]] = tomllib.loads((ROOT / "tests/gate.toml").read_text())
 """The files of each feature's main proofs, relative to `tests`."""
 _BEYOND_CI = "SCOPE='extended and not soak'"
+_CONCURRENT = {"gate/soak", "gate/kubernetes", "gate/current", "gate/interop"}
+"""These adjacent parts mostly wait, so they run beside each other."""
 
 
 def proof_files(pattern: str = "*") -> tuple[str, ...]:
@@ -52,11 +56,10 @@ def run_gate(check: ReleaseCheck, parts: Sequence[Part], proofs: Sequence[str]) 
         raise SystemExit(f"release-check: give an existing path as {'=, '.join(missing)}=")
     runs: dict[str, PartRun] = {}
     try:
-        for part in parts:
-            if not check.run(part):
-                break
-            runs[part.name] = check.runs(part)[-1]
-            if not _has_passed(runs[part.name]):
+        for _, group in groupby(parts, lambda part: part.name in _CONCURRENT or part.name):
+            stage = list(group)
+            runs |= _run_concurrently(check, stage)
+            if not all(_has_passed(runs.get(part.name)) for part in stage):
                 break
     finally:
         objection = next(_objections(parts, runs, proofs), None)
@@ -64,15 +67,22 @@ def run_gate(check: ReleaseCheck, parts: Sequence[Part], proofs: Sequence[str]) 
     return objection is None
 
 
-def _has_passed(run: PartRun) -> bool:
-    return run.verdict in (Verdict.PASSED, Verdict.SKIPS)
+def _run_concurrently(check: ReleaseCheck, parts: list[Part]) -> dict[str, PartRun]:
+    """Returns the new runs by name. A part that another shell holds has none."""
+    with ThreadPoolExecutor(len(parts)) as pool:
+        outcomes = zip(parts, pool.map(check.run, parts), strict=True)
+        return {part.name: check.runs(part)[-1] for part, has_run in outcomes if has_run}
+
+
+def _has_passed(run: PartRun | None) -> bool:
+    return run is not None and run.verdict in (Verdict.PASSED, Verdict.SKIPS)
 
 
 def _objections(
     parts: Sequence[Part], runs: dict[str, PartRun], proofs: Sequence[str]
 ) -> Iterator[str]:
     for part in parts:
-        if part.name not in runs or not _has_passed(runs[part.name]):
+        if not _has_passed(runs.get(part.name)):
             yield f"`{part.name}` did not pass"
     if len({run.commit for run in runs.values()}) > 1:
         yield "the commit changed"

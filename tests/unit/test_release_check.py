@@ -96,6 +96,14 @@ def test_a_failure_ends_the_gate_and_the_next_attempt_begins_anew(root: Path) ->
     assert f"**passed on {check.runs(last)[0].commit}**" in page
 
 
+def test_a_failure_among_concurrent_parts_ends_the_gate(root: Path) -> None:
+    beside = Part("gate/current", "good")
+    check = ReleaseCheck(root, "again")
+    assert not gate.run_gate(check, [Part("gate/soak", "bad"), beside, GOOD], ())
+    assert check.runs(beside)
+    assert not check.runs(GOOD)
+
+
 def test_the_gate_needs_its_inputs_and_a_passed_test_of_each_proof(root: Path) -> None:
     check = ReleaseCheck(root, "again")
     with pytest.raises(SystemExit, match="NOT_GIVEN="):
