@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.cluster import membership_file
-from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.domain.enrolment.agent_ca import AgentRecord
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
@@ -43,7 +42,7 @@ def _is_unfinished(record: Membership, *, has_earlier_enrolment: bool) -> bool:
 
 def _refusal(place: str, datacenter: str, last_step: str) -> DomainError:
     return DomainError(
-        f"{place} has data of {datacenter} whose migration to proconsul {BASELINE_VERSION} is unfinished."
-        f" Nothing was changed. Use these data with {BASELINE_VERSION}, run that release on all servers"
+        f"{place} has data of {datacenter} whose migration to proconsul 0.2.0 is unfinished."
+        " Nothing was changed. Use these data with 0.2.0, run that release on all servers"
         f" until `proconsul machines list` no longer warns of missing machines, and then {last_step}"
     )

@@ -30,6 +30,11 @@ class Release(NamedTuple):
         """Returns True if the release has all these capabilities."""
         return needed in self.capabilities
 
+    @property
+    def is_outdated(self) -> bool:
+        """True for a release of ours that is older than `BASELINE`. It is False for Consul."""
+        return self.has(Capability.OWN_KINDS) and not self.has(BASELINE.capabilities)
+
 
 CONSUL_1_8 = Release(
     "Consul 1.8", Capability.LEGACY_ACLS | Capability.LEGACY_INTENTIONS | Capability.LEGACY_RULES
@@ -47,10 +52,13 @@ CONSUL_1_16 = Release(
     | Capability.PEERING,
 )
 CONSUL_2_1 = Release("Consul 2.1", CONSUL_1_16.capabilities | Capability.FEATURE_GATES)
-BASELINE_VERSION = "0.2.0"
+BASELINE_VERSION = "0.3.0"
 """The oldest release that we upgrade from (ADR 76)."""
-BASELINE = Release("an older proconsul", Capability(0x1C7BFFFFFF))
-"""That release. Every server of ours has its capabilities, so a check for one of them only finds Consul."""
+BASELINE = Release("an older proconsul", Capability(0x38E8FC7BFFFFFF))
+"""That release. A server of ours that lacks one of its capabilities is outdated."""
+OUTDATED = Release(f"proconsul before {BASELINE_VERSION}", Capability(0x1C7BFFFFFF))
+"""The least that an agent of ours can read. We no longer work around such a release, but never credit it with
+more than it announces. A missing tag or an unknown server therefore means this, and not `BASELINE`."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
 UNGUARDED = Capability(0x7FFFF)
@@ -107,12 +115,14 @@ def has_peering_service(version: str) -> bool:
 
 
 def proconsul_release(announced: Capability | None) -> Release:
-    """Returns the release of a server of ours. Each one has at least the capabilities of `BASELINE`."""
-    capabilities = BASELINE.capabilities | (announced or Capability.NONE)
-    is_current = capabilities == THIS_BUILD.capabilities
-    return THIS_BUILD if is_current else Release(BASELINE.label, capabilities)
+    """Returns the release of an agent of ours. Each one has at least the capabilities of `OUTDATED`."""
+    capabilities = OUTDATED.capabilities | (announced or Capability.NONE)
+    if capabilities == THIS_BUILD.capabilities:
+        return THIS_BUILD
+    is_supported = BASELINE.capabilities in capabilities
+    return Release(BASELINE.label if is_supported else OUTDATED.label, capabilities)
 
 
 def announced_by(tag: str) -> Capability:
-    """Returns the capabilities in a tag of ours. A missing or malformed one means those of `BASELINE`."""
+    """Returns the capabilities in a tag of ours. A missing or malformed one means those of `OUTDATED`."""
     return proconsul_release(Capability.from_tag(tag)).capabilities

@@ -8,7 +8,7 @@ from operator import and_
 from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import Release
+from proconsul.compat.releases import BASELINE, BASELINE_VERSION, Release
 from proconsul.util.refusal import Refusal
 
 
@@ -33,6 +33,8 @@ class ServerRelease(NamedTuple):
         """What an operator can do if this server lacks a capability."""
         if self.is_assumed:
             return f"start {self.name}, which gossip does not know, or remove it from Raft"
+        if self.release.is_outdated:
+            return f"upgrade the server {self.name} to {BASELINE_VERSION} first"
         if self.release.has(Capability.OWN_KINDS):
             return f"upgrade the server {self.name}"
         return f"replace the server {self.name} with proconsul"
@@ -74,6 +76,11 @@ class ServerSet(NamedTuple):
             f"{self.datacenter} {'may have' if server.is_assumed else 'has'} a server of "
             f"{server.release.label}, which {consequence}: {server.remedy}"
         )
+
+    def outdated(self, consequence: str) -> Refusal | None:
+        """Returns the error if a server runs a release of ours that is no longer supported, or None."""
+        servers = [server for server in self.replicas if server.release.is_outdated]
+        return ServerSet(self.datacenter, servers).refusal(BASELINE.capabilities, consequence)
 
     def unstorable(self, requirements: Iterable[Requirement]) -> Refusal | None:
         """Returns the error for the first requirement that a server does not meet, or None."""

@@ -91,11 +91,6 @@ class ReplicaTracker:
         sets = self.current(), *self._our_secondaries()
         return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), None)
 
-    def refusal_among_ours(self, needed: Capability, consequence: str) -> Refusal | None:
-        """Returns the error if an older proconsul anywhere lacks a feature that Consul has, or None."""
-        sets = _ours(self.current()), *self._our_secondaries()
-        return next(filter(None, (servers.refusal(needed, consequence) for servers in sets)), None)
-
     def refusal_in_federation(self, needed: Capability, consequence: str) -> Refusal | None:
         """Returns the error if any server of any datacenter, even Consul's, lacks a capability, or None."""
         for name in self._router.datacenters():

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import NoLeaderError
-from proconsul.domain.mesh.config_entries.messages import is_local_write
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, is_local_write
 from proconsul.domain.requirements import guarded_requirements, requirements
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.dialer import Destination
@@ -101,7 +101,7 @@ class ServerRoutes:
             self._router.check_local_write(datacenter)
         if datacenter != self._context.datacenter:
             self._router.check_write(datacenter, request)
-        elif requirements(request):
+        elif isinstance(request, ConfigEntryRequest) or requirements(request):
             leader = self.leader()
             via = self._router.server_at(datacenter, leader.address) if leader else None
             if via is None and guarded_requirements(request):

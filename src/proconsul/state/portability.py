@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import (
-    BASELINE,
     CONSUL_1_8,
     CONSUL_1_9,
     CONSUL_1_16,
+    OUTDATED,
     Release,
     has_unknown_formats,
     proconsul_release,
@@ -282,4 +282,4 @@ def oldest_reader(t: Tables) -> Release:
     else:  # No later Consul was ever here, or there would be keys of its own.
         candidates = [] if keys else [CONSUL_1_8]
     needs = {ENTRY_TYPES[kind].NEEDS for kind, _ in t.config_entries}
-    return next((release for release in candidates if all(map(release.has, needs))), BASELINE)
+    return next((release for release in candidates if all(map(release.has, needs))), OUTDATED)

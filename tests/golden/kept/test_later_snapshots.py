@@ -101,7 +101,7 @@ def test_feature_gates_stay_in_our_snapshots_and_change_nothing_else() -> None:
 @pytest.mark.parametrize(
     ("release", "can_restore"),
     [
-        (releases.BASELINE, False),
+        (releases.OUTDATED, False),
         (releases.THIS_BUILD, True),
         *((releases.consul_release(each), each >= "2.1") for each in ("1.22.7", "2.0.4", "2.1.0")),
     ],

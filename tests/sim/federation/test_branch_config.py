@@ -150,8 +150,8 @@ def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
         return federation["t1"].try_run("config read -kind service-intentions -name stock").output
 
     # `Datacenter` stands for a restriction that is newer than the oldest release.
-    older = releases.Release("older", releases.BASELINE.capabilities & ~Capability.BRANCHES)
-    monkeypatch.setattr(releases, "BASELINE", older)
+    older = releases.Release("older", releases.OUTDATED.capabilities & ~Capability.BRANCHES)
+    monkeypatch.setattr(releases, "OUTDATED", older)
     source = {"Name": "till", "Datacenter": "dc2", "Action": "allow"}
     assert federation["s1"].try_run("intention create web stock")  # 0.2.0 cannot replace this row.
     with monkeypatch.context() as before_upgrade:

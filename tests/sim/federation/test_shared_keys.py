@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from proconsul.compat.releases import BASELINE
+from proconsul.compat.releases import OUTDATED
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.kv import sharing
 from proconsul.domain.kv.sharing import KeyChangesRequest, KnownKeys
@@ -434,7 +434,7 @@ def test_a_prefix_beyond_the_limit_is_suspended_until_it_shrinks(federation: Fed
 @starts_from(hub_and_branch)
 def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> None:
     t1 = federation["t1"]
-    with mock.patch.object(Primary, "_capabilities", return_value=BASELINE.capabilities.to_tag()):
+    with mock.patch.object(Primary, "_capabilities", return_value=OUTDATED.capabilities.to_tag()):
         t1.restart()
         federation.until(t1.is_ready)
         share_prices(federation)

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import pytest
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE, GUARDED, THIS_BUILD
+from proconsul.compat.releases import GUARDED, OUTDATED, THIS_BUILD
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.branch_config.entries import entry_for
 from proconsul.domain.branch_config.readable import DENIABLE_KINDS, readable_entries
@@ -40,7 +40,7 @@ class RoutePolicy(c.RoutePolicyConfigEntry, frozen=True, gc=False):
     hours: Annotated[str, NEWER] = ""
 
 
-def sent(*entries: c.ConfigEntry, known: Capability = BASELINE.capabilities) -> list[Any]:
+def sent(*entries: c.ConfigEntry, known: Capability = OUTDATED.capabilities) -> list[Any]:
     return run_to_completion(readable_entries(entries, known))
 
 
@@ -81,7 +81,7 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
     copied = [struct for struct in kinds if entry_for(struct(meta={"branches": "*"}), "shop")]
     assert c.ServiceConfigEntry in copied
     for struct in (*copied, ACLToken, ACLRole, ACLPolicy):
-        assert not has_unreadable_restriction(filled(struct, str, "^$"), BASELINE.capabilities), (
+        assert not has_unreadable_restriction(filled(struct, str, "^$"), OUTDATED.capabilities), (
             f"An older branch would ignore a part of {struct.__name__}. If that allows nothing more, give"
             " the field Tag.DROPPABLE. Otherwise add a denial to domain/branch_config/readable.py"
         )
@@ -95,7 +95,7 @@ def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> Non
     ]
     assert any(has_unreadable_restriction(request, Capability.NONE) for request in requests)
     for request in requests:
-        assert not has_unreadable_restriction(request, BASELINE.capabilities), (
+        assert not has_unreadable_restriction(request, OUTDATED.capabilities), (
             f"An older branch would ignore a part of {type(request).__name__}. Give the field"
             " Tag.DROPPABLE, or send it with a new method, which that branch refuses"
         )

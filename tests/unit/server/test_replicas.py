@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,11 +15,13 @@ from proconsul.cluster.server_meta import parse_server
 from proconsul.compat import releases
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.server.replicas import ReplicaTracker
+from proconsul.server.routes import ServerRoutes
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import ProconsulError
 
@@ -26,15 +29,17 @@ LINK = {"Name": "db", "DisableAutoHostRewrite": True}
 WRITE = ConfigEntryRequest(
     "upsert", "dc1", from_map({"Kind": "terminating-gateway", "Name": "edge", "Services": [LINK]})
 )
-OLDER = {"proconsul": "0.2.0"}
+OLDER = {"proconsul": "0.3.0"}
 CURRENT = OLDER | {"caps": THIS_BUILD.capabilities.to_tag()}
+RELEASE_0_2 = {"proconsul": "0.2.0", "caps": "1fffffffff"}
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def _newer_field(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets the field of `WRITE` stand for one that is newer than the oldest release."""
     older = releases.BASELINE.capabilities & ~Capability.HOST_REWRITE_OPT_OUT
-    monkeypatch.setattr(releases, "BASELINE", releases.BASELINE._replace(capabilities=older))
+    for name in ("BASELINE", "OUTDATED"):
+        monkeypatch.setattr(releases, name, releases.BASELINE._replace(capabilities=older))
 
 
 def server(name: str, tags: dict[str, str], datacenter: str = "dc1") -> Any:
@@ -61,6 +66,7 @@ class Leader:
         return self.replicas.check_command(MessageType.CONFIG_ENTRY, WRITE)
 
 
+@pytest.mark.usefixtures("_newer_field")
 @pytest.mark.parametrize(
     ("tags", "remedy"),
     [
@@ -75,10 +81,12 @@ def test_a_refusal_names_the_server(tags: dict[str, str] | None, remedy: str) ->
         Leader(tags).check()
 
 
+@pytest.mark.usefixtures("_newer_field")
 def test_unknown_capabilities_of_a_newer_server_are_ignored() -> None:
     assert Leader(OLDER | {"caps": "f" * 100}).check() == Capability.HOST_REWRITE_OPT_OUT
 
 
+@pytest.mark.usefixtures("_newer_field")
 def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
     leader = Leader(None)
     command = encode_command(MessageType.CONFIG_ENTRY, WRITE)
@@ -86,6 +94,7 @@ def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
     assert leader.check()
 
 
+@pytest.mark.usefixtures("_newer_field")
 def test_the_primary_waits_for_our_older_secondaries_but_not_for_consul() -> None:
     leader = Leader(CURRENT)
     leader.router.add_server(AREA_WAN, server("theirs", {}, "dc2"))
@@ -95,6 +104,7 @@ def test_the_primary_waits_for_our_older_secondaries_but_not_for_consul() -> Non
         leader.check()
 
 
+@pytest.mark.usefixtures("_newer_field")
 def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
     router = Router("dc1", random.Random(0))
     old = server("old", OLDER)
@@ -103,3 +113,38 @@ def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
     router.check_write("dc1", WRITE, via=new)
     with pytest.raises(ProconsulError, match="upgrade the server old"):
         router.check_write("dc1", WRITE, via=old)
+
+
+@pytest.mark.parametrize("caps", ["1fffffffff", "", "no number"])
+def test_an_outdated_server_is_credited_with_nothing_of_the_oldest_release(caps: str) -> None:
+    leader = Leader(RELEASE_0_2 | {"caps": caps})
+    with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.3\.0 first"):
+        leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
+
+
+@pytest.mark.parametrize("op", ["upsert", "delete"])
+@pytest.mark.parametrize(
+    ("tags", "is_sent"),
+    [
+        (RELEASE_0_2, False),
+        (OLDER | {"caps": releases.BASELINE.capabilities.to_tag()}, True),
+        ({"build": "1.16.4:"}, True),
+    ],
+)
+def test_no_config_entry_is_sent_to_an_outdated_server(
+    op: str, tags: dict[str, str], is_sent: bool
+) -> None:
+    """A leader of 0.2.0 would confirm this write, and keep the intentions of `intention create`."""
+    request = ConfigEntryRequest(op, "dc1", from_map({"Kind": "service-intentions", "Name": "db"}))
+    router = Router("dc1", random.Random(0))
+    leader = server("s2", tags)
+    router.add_area(AREA_LAN, [leader])
+    routes: Any = SimpleNamespace(
+        _context=SimpleNamespace(
+            datacenter="dc1", config=SimpleNamespace(identity=Identity("s1", "s1", "dc1", "dc1"))
+        ),
+        _router=router,
+        leader=lambda: leader.destination,
+    )
+    with nullcontext() if is_sent else pytest.raises(ProconsulError, match=r"s2 to 0\.3\.0 first"):
+        ServerRoutes.check_write(routes, "dc1", request)

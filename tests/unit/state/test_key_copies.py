@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE, CONSUL_1_16
+from proconsul.compat.releases import CONSUL_1_16, OUTDATED
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnRequest
 from proconsul.domain.kv.types import DirEntry, KVSRequest
@@ -96,11 +96,11 @@ def test_no_older_server_shares_a_state_with_a_copy() -> None:
     site.copy("prices/a")
     site.reload()
     assert Capability.SHARED_KEYS in site.fsm.store.tables.needed
-    for release in (BASELINE, CONSUL_1_16):
+    for release in (OUTDATED, CONSUL_1_16):
         assert "shared keys" in str(run_to_completion(unshareable(site.fsm.store.tables, release)))
     site.apply(MessageType.KEY_COPY, s.KeyCopyRequest(prefixes=[s.PrefixChange(COPY.prefix)]))
     site.reload()
-    assert not run_to_completion(unshareable(site.fsm.store.tables, BASELINE))
+    assert not run_to_completion(unshareable(site.fsm.store.tables, OUTDATED))
     assert (site.keys, site.fsm.store.tables.needed) == (["prices/a"], Capability.NONE)
 
 

@@ -8,7 +8,6 @@ from itertools import product
 
 from typing_extensions import override
 
-from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.domain.enrolment.machines import (
     EDGE,
     EDGE_SERVICE,
@@ -136,7 +135,7 @@ def check_separate_users(installed: MachineState, desired: MachineSpec) -> None:
     if installed.system and installed.system.gateway_shares_group:
         raise CommandError(
             f"The gateway's user on this machine of {desired.datacenter} can read the agent's secrets:"
-            f" install proconsul {BASELINE_VERSION}, and run its `setup -upgrade` first"
+            " install proconsul 0.2.0, and run its `setup -upgrade` first"
         )
 
 

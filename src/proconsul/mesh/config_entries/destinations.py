@@ -46,20 +46,6 @@ def has_rows(context: ServerContext, entry: c.ConfigEntry) -> bool:
     return entry.KIND == c.SERVICE_INTENTIONS and bool(context.store.tables.rows_to(entry.name))
 
 
-def require_replacement(context: ServerContext, request: ConfigEntryRequest) -> ConfigEntryRequest:
-    """Returns the request. Raises `RequestError` if it replaces rows beside an older server of ours.
-
-    If that server led the primary, it would keep the rows. In a secondary, it would mix both policies.
-    """
-    if has_rows(context, request.entry):
-        consequence = "cannot replace the intentions of `intention create` atomically"
-        if problem := context.replicas.refusal_among_ours(Capability.WHOLE_INTENTIONS, consequence):
-            raise RequestError(
-                f"{problem.reason}. Until then, use `intention create` and `intention delete`"
-            )
-    return request
-
-
 def with_kept_ids(
     context: ServerContext, given: c.ServiceIntentionsConfigEntry
 ) -> c.ServiceIntentionsConfigEntry:

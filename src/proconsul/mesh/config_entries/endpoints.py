@@ -40,7 +40,6 @@ from proconsul.mesh.config_entries.destinations import (
     exclusively,
     has_rows,
     replace_policy,
-    require_replacement,
     with_kept_ids,
 )
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
@@ -127,7 +126,7 @@ class ConfigEntries:
             if entry.modify_index != (whole.modify_index if whole else 0):
                 return False
             request = replace(request, op=c.UPSERT)
-        await replace_policy(context, require_replacement(context, request))
+        await replace_policy(context, request)
         return request.op == c.UPSERT
 
     def _replacing(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
@@ -181,7 +180,7 @@ class ConfigEntries:
         is_for_here = request.datacenter in ("", context.datacenter)
         if is_for_here if ce.is_local_write(request) else context.config.identity.is_primary:
             require_kind(context, request.entry.KIND)
-        return require_replacement(context, request)
+        return request
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
         """Raises unless the caller may write the entry, and the stored one that it replaces."""
@@ -252,12 +251,7 @@ def config_entries(context: ServerContext) -> Subsystem:
                 entries.apply,
                 prepare=entries.refuse_unreadable,
             ),
-            Endpoint(
-                methods.CONFIG_ENTRY_DELETE,
-                Cost.WRITE,
-                entries.delete,
-                prepare=partial(require_replacement, context),
-            ),
+            Endpoint(methods.CONFIG_ENTRY_DELETE, Cost.WRITE, entries.delete),
             Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, reads.get),
             Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, reads.list),
             Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, reads.list_all),

@@ -11,8 +11,6 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from proconsul.cluster.router import AREA_WAN
-from proconsul.cluster.server_meta import parse_server
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -29,15 +27,13 @@ from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
 from tests.support.replication_support import federated
 from tests.support.secondary_support import Secondary, commit
-from tests.support.single_server import call, error_of, leading_server
+from tests.support.single_server import call, leading_server
 from tests.unit.mesh.intentions.test_intention_entries import KIND, Server, entry
 
 SOURCES = ("old", "new", "*")
 DESTINATIONS = ("db", "api", "*")
 ACTIONS = ("allow", "deny")
 ONLY_NEW = entry({"Name": "new", "Action": "allow"}, {"Name": "*", "Action": "deny"})
-TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2", "id": "s2", "dc": "dc1"}
-RELEASE_0_2 = {"proconsul": "0.2.0", "caps": "1fffffffff"}
 
 
 def row(source: str, to: str = "db", action: str = "allow") -> ixn.Intention:
@@ -299,25 +295,6 @@ async def test_concurrent_writes_to_a_destination_take_effect_one_after_the_othe
         assert [source.name for source in found.sources] == ["c"]
         writes = (call(server, "ConfigEntry.Apply", op="upsert-cas", entry=found) for _ in range(3))
         assert sorted(await asyncio.gather(*writes)) == [False, False, True]
-
-
-@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
-async def test_rows_are_not_replaced_beside_an_older_server(datacenter: str) -> None:
-    older: Any = parse_server("s2", "127.0.0.2", TAGS | RELEASE_0_2 | {"dc": datacenter})
-    async with leading_server() as server:
-        if datacenter == "dc1":
-            server.context.replicas.joining = older
-        else:
-            server.router.add_server(AREA_WAN, older)
-        await call(server, "Intention.Apply", intention=row("old"))
-        before = server.store.intentions.stored().value
-        for method in ("ConfigEntry.Apply", "ConfigEntry.Delete"):
-            assert "upgrade the server s2" in await error_of(
-                server, method, entry=from_map(ONLY_NEW)
-            )
-        assert server.store.intentions.stored().value == before
-        await call(server, "Intention.Apply", op="delete", intention=row("old"))
-        assert await call(server, "ConfigEntry.Apply", entry=from_map(ONLY_NEW))
 
 
 @pytest.mark.parametrize(

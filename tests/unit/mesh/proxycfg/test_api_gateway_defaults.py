@@ -10,7 +10,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE
+from proconsul.compat.releases import OUTDATED
 from proconsul.domain.branch_config.readable import readable_entries
 from proconsul.domain.consul_gateways import gateways_for_consul
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError, InvalidEntryError
@@ -148,7 +148,7 @@ def test_no_older_reader_serves_a_gateway_without_its_restrictions(
     assert guarded_needs(guarded_requirements(new)) == Capability.MESH_SCHEMA_2_1
     copies: Any = gateways_for_consul([plain], [new], reads_files=True)
     assert bool(copies[0].listeners) != is_restriction
-    in_branch = run_to_completion(readable_entries([new], BASELINE.capabilities))
+    in_branch = run_to_completion(readable_entries([new], OUTDATED.capabilities))
     assert bool(in_branch) != is_restriction
     assert not guarded_requirements(in_branch)
 
