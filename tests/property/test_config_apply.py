@@ -1,13 +1,12 @@
-"""Random states are applied over each other, and the command is interrupted after its writes (ADR 85).
+"""Random states are applied over each other. Single writes are the oracle for the transaction (ADR 85).
 
-`STATES=n` runs n further histories. An independent model decides which calls each state allows.
+`STATES=n` runs n further histories.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,14 +14,13 @@ from typing import Any
 import pytest
 
 from proconsul.domain.mesh.config_entries import kinds
-from proconsul.gitops.flows import CallFlow
+from proconsul.mesh.config_entries import transition
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, inline_certificate
-from tests.support.gitops.desk import Desk, PrimaryInMemory, State, lose_response
-from tests.support.gitops.oracle import Calls, allowed_calls, leaks
+from tests.support.gitops.desk import Desk, PrimaryInMemory, State
 from tests.support.gitops.states import CALLERS, SERVICES, EntryGenerator
 
-ROUNDS = 5
+ROUNDS = 6
 FURTHER = int(os.environ.get("STATES", "0"))
 _Write = tuple[tuple[str, str], Json | None]
 
@@ -35,10 +33,11 @@ def pairs(tmp_path_factory: pytest.TempPathFactory) -> list[Json]:
 
 
 def contents(value: Any) -> Any:
-    """Leaves out what servers and `apply` add. Null equals an empty list."""
+    """Leaves out what servers add, and the order of sources. Null equals an empty list."""
     if isinstance(value, dict):
-        added = re.compile("CreateIndex|ModifyIndex|Meta|Legacy.*")
-        return {key: contents(item) for key, item in value.items() if not added.fullmatch(str(key))}
+        added = re.compile("CreateIndex|ModifyIndex|Legacy.*")
+        kept = {key: contents(item) for key, item in value.items() if not added.fullmatch(str(key))}
+        return kept | ({"Sources": sorted(kept["Sources"], key=str)} if "Sources" in kept else {})
     return (list(map(contents, value)) or None) if isinstance(value, list) else value
 
 
@@ -51,8 +50,7 @@ class History:
 
     def __init__(self, seed: int, desk: Desk, pairs: list[Json]) -> None:
         self.random = Random(seed)
-        self.policy = ("allow", "deny")[seed % 2]
-        self.is_migrated = seed % 4 > 1
+        self.is_migrated = seed % 2 == 1
         self.generator = EntryGenerator(self.random, pairs)
         self.desk = desk
         self.files: State = {}
@@ -60,11 +58,8 @@ class History:
         """Writes that lead to the primary's present state."""
         self.applied = 0
 
-    def allowed(self, state: State) -> Calls:
-        return allowed_calls(state, default_allows=self.policy == "allow")
-
     async def replayed(self, log: list[_Write]) -> PrimaryInMemory:
-        server = PrimaryInMemory(self.policy)
+        server = PrimaryInMemory()
         if self.is_migrated:
             await server.follow_consul_1_16()
         for write in log:
@@ -75,78 +70,100 @@ class History:
         """Begins with an export of intentions from `intention create`, which have a form of their own."""
         primary = self.desk.primary = await self.replayed([])
         for name in (*SERVICES, "*"):
-            source = {
-                "Name": self.random.choice((*CALLERS, "*")),
-                "Action": self.random.choice(("allow", "deny")),
-            }
-            row = {
-                "SourceName": source["Name"],
-                "DestinationName": name,
-                "Action": source["Action"],
-            }
+            caller = self.random.choice((*CALLERS, "*"))
+            action = self.random.choice(("allow", "deny"))
+            row = {"SourceName": caller, "DestinationName": name, "Action": action}
             assert (await primary.send("POST", "/v1/connect/intentions", row)).status == 200
+            sources = [{"Name": caller, "Action": action}]
             key = "service-intentions", name
-            self.files[key] = {"Kind": key[0], "Name": name, "Sources": [source]}
+            self.files[key] = {"Kind": key[0], "Name": name, "Sources": sources}
         self.log = list(self.files.items())
-        await self.check_export()
+        await self.desk.run("export")
         for _ in range(rounds):
             await self.play_round()
+            await self.check_one_change()
 
-    async def invent(self) -> tuple[list[_Write], State, State]:
-        """Returns the writes, the files and the stored form of a similar or an unrelated state."""
+    async def invent(self) -> tuple[list[_Write], State, PrimaryInMemory]:
+        """Returns the writes, the files and the server of a similar or an unrelated state."""
         is_similar = len(self.files) > len(SERVICES) + 1 and self.random.random() < 0.7
         log = list(self.log) if is_similar else []
         files = dict(self.files) if is_similar else {}
         author = await self.replayed(log)
         for _ in range(self.random.randint(3, 12) if is_similar else 40):
-            entry = self.generator.entry()
-            key = entry["Kind"], entry.get("Name", "mesh")
-            write = key, None if key in files and self.random.random() < 0.3 else entry
+            write = self.some_write(files)
             if await perform(author, *write):
                 log.append(write)
-                files = {other: files[other] for other in files if other != key}
-                files |= {key: entry} if write[1] else {}
-        return log, files, author.state()
+                files = after(files, write)
+        return log, files, author
+
+    def some_write(self, files: State) -> _Write:
+        entry = self.generator.entry()
+        key = entry["Kind"], entry.get("Name", "mesh")
+        return key, None if key in files and self.random.random() < 0.3 else entry
 
     async def play_round(self) -> None:
         desk = self.desk
-        log, files, goal = await self.invent()
+        log, files, author = await self.invent()
         desk.hold(files.values())
-        states = [desk.primary.state()]
-        loss = self.random.choice((0, 0.2, 1))
-
-        def after_write() -> None:
-            states.append(desk.primary.state())
-            if self.random.random() < loss:
-                lose_response()
-
-        desk.primary.after_write = after_write
-        while not (result := await desk.run("apply -prune -yes", None)):
-            if "connection reset" not in result.output:
-                assert states == [desk.primary.state()], result.output
-                # Servers accept some writes that break other entries.
-                assert re.search("would be invalid|changes is safe:\n  To ", result.output)
-                return
-            assert len(states) <= len(states[0] | goal) + 1
-        assert contents(states[-1]) == contents(goal)
-        ends = self.allowed(states[0]), self.allowed(states[-1])
-        for state in states[1:-1]:
-            leaked = leaks(self.allowed(state), *ends)
-            assert not leaked, f"both ends deny {leaked[:5]}"
+        before = desk.primary.state()
+        copies = desk.primary.context.store.config_entries.replicated().entries
+        if not (result := await desk.run("apply -prune -yes", None)):
+            assert desk.primary.state() == before, result.output
+            # Single writes can reach a state that is invalid as a whole, since each checks only a part.
+            assert not await can_rewrite(author, files) or "cannot introduce" in result.output, (
+                result.output
+            )
+            return
+        assert contents(desk.primary.state()) == contents(author.state())
+        assert is_copied(copies, desk.primary)
         self.applied += 1
         self.log = log
         self.files = files
-        await self.check_export()
-
-    async def check_export(self) -> None:
-        desk = self.desk
         index = desk.primary.context.index
         await desk.run("diff -prune")
-        shutil.rmtree(desk.root)
-        await desk.run("export")
-        assert not any("PRIVATE KEY" in path.read_text() for path in desk.root.glob("*/*"))
+        assert "Wrote" not in (await desk.run("export")).output
         assert (await desk.run("apply -prune")).output == "==> Nothing to change\n"
         assert desk.primary.context.index == index
+
+    async def check_one_change(self) -> None:
+        """A transaction of one change is refused if the same single write is."""
+        for _ in range(20):
+            write = self.some_write(self.files)
+            if not await perform(await self.replayed(self.log), *write):
+                self.desk.hold(after(self.files, write).values())
+                await self.desk.refused("apply -prune -yes")
+                return
+
+
+def after(files: State, write: _Write) -> State:
+    key, entry = write
+    return {other: files[other] for other in files if other != key} | (
+        {key: entry} if entry else {}
+    )
+
+
+async def can_rewrite(server: PrimaryInMemory, files: State) -> bool:
+    """Returns True if the server accepts each entry beside all others, as if it were new."""
+    for entry in files.values():
+        fresh = entry | {"Meta": {"is": "new"}}
+        mesh = files.get(("mesh", "mesh"), {})
+        is_permissive = entry.get("MutualTLSMode") == "permissive"
+        if is_permissive and not mesh.get("AllowEnablingPermissiveMutualTLS"):
+            return False
+        if not await server.write(fresh):
+            return False
+    return True
+
+
+def is_copied(copies: tuple[kinds.ConfigEntry, ...], primary: PrimaryInMemory) -> bool:
+    """Returns True if a secondary, which writes one entry at a time, finds a way to the primary's entries."""
+    wanted = primary.context.store.config_entries.replicated().entries
+    reached = {transition.key_of(entry): transition.content(entry) for entry in copies}
+    for op, entry in transition.plan(copies, wanted):
+        reached[transition.key_of(entry)] = entry
+        if op == kinds.DELETE:
+            del reached[transition.key_of(entry)]
+    return reached == {transition.key_of(entry): transition.content(entry) for entry in wanted}
 
 
 @pytest.mark.deadline(280)
@@ -154,29 +171,19 @@ class History:
     ("seed", "rounds"),
     [
         (0, 2),
-        *(pytest.param(seed, ROUNDS, marks=pytest.mark.slow) for seed in range(1, 9)),
+        *(pytest.param(seed, ROUNDS, marks=pytest.mark.slow) for seed in range(1, 5)),
         *(
             pytest.param(seed, ROUNDS, marks=pytest.mark.extended)
-            for seed in range(9, 45 + FURTHER)
+            for seed in range(5, 45 + FURTHER)
         ),
     ],
 )
-async def test_no_state_on_the_way_allows_a_call_that_both_ends_deny(
+async def test_a_transaction_reaches_the_states_that_single_writes_do_and_no_others(
     seed: int, rounds: int, pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     history = History(seed, Desk(tmp_path, monkeypatch), pairs)
     await history.play(rounds)
-    assert history.applied > rounds // 2
-
-
-@pytest.mark.slow
-async def test_the_model_notices_an_order_that_is_merely_valid(
-    pairs: list[Json], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for check in ("leak", "outage"):
-        monkeypatch.setattr(CallFlow, check, lambda *_: None)
-    with pytest.raises(AssertionError, match="both ends deny"):
-        await History(0, Desk(tmp_path, monkeypatch), pairs).play(4 * ROUNDS)
+    assert history.applied >= rounds // 2
 
 
 def test_the_generator_has_every_kind_that_users_write() -> None:

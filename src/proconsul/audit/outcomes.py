@@ -79,6 +79,8 @@ def of_response(method: Method, request: Any, response: Any) -> Outcome:
             is_applied = response
         case m.CONFIG_ENTRY_APPLY if request.op == "upsert-cas":
             is_applied = response
+        case m.CONFIG_ENTRY_TRANSACT:
+            is_applied = response
         case m.CONFIG_ENTRY_DELETE if request.op == "delete-cas":
             is_applied = response.deleted
         case m.OPERATOR_AUTOPILOT_SET_CONFIGURATION if request.cas:

@@ -113,6 +113,8 @@ class Capability(Flag):
     """Stores the `Name` of tokens, and the `TokenNameFormat` of auth methods."""
     VIRTUAL_IP_RANGE = 1 << 53
     """Allocates virtual IPs in another range than 240.0.0.0/4 (ADR 26)."""
+    CONFIG_TRANSACTIONS = 1 << 54
+    """Changes several config entries with one command, and copies the records of directories (ADR 85)."""
 
     @property
     def names(self) -> list[str]:

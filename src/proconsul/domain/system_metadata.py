@@ -51,12 +51,12 @@ class Record(Generic[T]):
     name: str
     type: type[T]
     is_portable: bool = False
-    """True for a single record that is also needed beside servers of Consul, even of 1.8."""
+    """True for a record that is also needed beside servers of Consul, even of 1.8."""
 
     def key(self, record_id: str = "") -> str:
         """Returns the key of the row."""
         if self.is_portable:
-            return PORTABLE_PREFIX + self.name
+            return PORTABLE_PREFIX + self.name + (record_id and f":{record_id}")
         return f"{KEY_PREFIX}{self.name}:{record_id}"
 
     def encode(self, value: T | None) -> str:

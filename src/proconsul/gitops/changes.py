@@ -1,146 +1,62 @@
-"""Compares a directory with the primary, and decides which stored entries it may replace or delete.
+"""Compares the files of a directory, the versions that it last saw, and the primary's entries. It has no I/O.
 
-`apply` notes in an entry's metadata who wrote it, with a digest of the contents. `export` must not write to
-the primary, so it notes in the directory what it has read.
+`apply` must never undo what somebody else has done. So it changes only an entry that is as the directory last
+saw it:
+
+    the file             the primary's entry        result
+    equals the entry     any                        nothing, but the directory has now seen it
+    differs, or is new   as last seen               the file is written
+    differs, or is new   changed, deleted or new    a conflict
+    was deleted          as last seen               -prune deletes the entry
+    was deleted          changed                    a conflict, with -prune
+    never existed        belongs to no directory    drift, if the directory is complete
+    exists               belongs to another one     a conflict
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from difflib import unified_diff
-from typing import NamedTuple, TypeAlias
 
-from proconsul.domain.codec.json_view import View
-from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.config_entries import kinds
-from proconsul.domain.mesh.edge.issued import is_issued
-from proconsul.gitops.documents import EntryVersion
+from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.gitops import generated
+from proconsul.gitops.documents import EntryVersion, Versions
+from proconsul.gitops.ownership import UNKNOWN_DIGEST, Ownership
 from proconsul.mesh.config_entries.transition import EntryKey
-from proconsul.publishing.changes import AUTHOR, MARK
-
-APPLIED = "proconsul-applied"
-"""The key of the note. Its value is `OWNER DIGEST` or `OWNER/FOLDER DIGEST`."""
-ACME = "ACME"
-
-Versions: TypeAlias = dict[EntryKey, EntryVersion]
-
-
-class ExportedVersion(NamedTuple):
-    """What `export` has read. An entry with another `create_index` is a new one with the same name."""
-
-    digest: str
-    create_index: int
-
-
-@dataclass(frozen=True)
-class Ownership:
-    """The claims of one directory."""
-
-    owner: str
-    exported: Mapping[EntryKey, ExportedVersion]
-    folders: tuple[str, ...] = ()
-    """Unless the owner was chosen, the names of the directory and then of those above it."""
-
-    def other_manager(self, stored: EntryVersion) -> str:
-        """Names the other directory or command that manages an entry, or returns ""."""
-        entry = stored.entry
-        if isinstance(entry, kinds.InlineCertificateConfigEntry) and is_issued(entry):
-            return ACME
-        if owner := _applied(stored).owner:
-            return "" if owner == self.owner else f"-owner {owner}"
-        meta = (entry.meta or {}).items()
-        sources = entry.sources if isinstance(entry, kinds.ServiceIntentionsConfigEntry) else None
-        if MARK.items() <= meta or {source.description for source in sources or ()} == {AUTHOR}:
-            return AUTHOR
-        return "proconsul services add" if MANAGED_BY.items() <= meta else ""
-
-    def manages(self, stored: EntryVersion) -> bool:
-        """Returns True if the directory has written the entry, or has got it from an export."""
-        exported = self.exported.get(stored.key)
-        is_exported = exported is not None and exported.create_index == stored.entry.create_index
-        return (is_exported or APPLIED in stored.notes) and not self.other_manager(stored)
-
-    def has_seen(self, version: EntryVersion, stored: EntryVersion | None) -> bool:
-        """Returns True if these contents were last exported, or last applied over the `stored` entry."""
-        exported = self.exported.get(version.key)
-        if exported is not None and exported.digest == version.digest:
-            return True
-        return stored is not None and self.has_applied(version, stored)
-
-    def has_applied(self, version: EntryVersion, stored: EntryVersion) -> bool:
-        """Returns True if these contents were last applied over the `stored` entry."""
-        note = _applied(stored)
-        return (note.owner, note.digest) == (self.owner, version.digest)
-
-    def mark(self, wanted: EntryVersion) -> str:
-        """Returns the note for an entry that the directory writes."""
-        return f"{'/'.join((self.owner, *self.folders[:1]))} {wanted.digest}"
-
-    def other_folder(self, wanted: Versions, stored: Versions) -> str:
-        """Names another directory with the same default owner whose entries `-prune` would delete.
-
-        A directory that has one of its entries counts as a copy of it, unless it lies below it.
-        """
-        if not self.folders:
-            return ""
-        origins = {key: _applied(row).folder for key, row in stored.items() if self.manages(row)}
-        copied = {origins.get(key) for key in wanted}.difference(self.folders[1:])
-        pruned = {origins[key] for key in origins.keys() - wanted.keys() - self.exported.keys()}
-        return min(pruned - copied - {"", self.folders[0]}, default="")
-
-
-class _AppliedNote(NamedTuple):
-    owner: str
-    folder: str
-    digest: str
-
-
-def _applied(stored: EntryVersion) -> _AppliedNote:
-    writer, _, digest = stored.notes.get(APPLIED, "").rpartition(" ")
-    owner, _, folder = writer.partition("/")
-    return _AppliedNote(owner, folder, digest)
 
 
 @dataclass(frozen=True, repr=False)
 class PlannedChange:
-    """Replaces `stored` by `wanted`. At most one is None."""
+    """Replaces `stored` by `wanted`, and the claim for the entry by `claim`."""
 
-    wanted: EntryVersion | None
+    kind: str
+    name: str
     stored: EntryVersion | None
-    mark: str = ""
+    wanted: EntryVersion | None
+    """It is `stored` itself if only the claim changes."""
+    claim: Claim | None
     conflict: str = ""
     """Why it needs `-force`, as the predicate of a sentence about the entry."""
 
     @property
-    def subject(self) -> EntryVersion:
-        """The wanted version, or else the stored one."""
-        version = self.wanted or self.stored
-        assert version is not None
-        return version
+    def title(self) -> str:
+        """The kind and the name, for messages."""
+        return f"{self.kind} {self.name}"
 
     @property
-    def key(self) -> EntryKey:
-        return self.subject.key
+    def changes_entry(self) -> bool:
+        return self.wanted is not self.stored
 
     @property
     def verb(self) -> str:
-        """One of "create", "change" and "delete", or "adopt" if only the note changes."""
-        if self.wanted is None or self.stored is None:
-            return "create" if self.wanted else "delete"
-        return "adopt" if self.wanted.is_like(self.stored) else "change"
-
-    @property
-    def action(self) -> str:
-        """For example, "create the service-defaults web"."""
-        return f"{self.verb} the {self.subject.title}"
-
-    def body(self) -> View:
-        """Returns the JSON to write, with the stored notes and ours."""
-        document = self.subject.document
-        notes = (self.stored.notes if self.stored else {}) | {APPLIED: self.mark}
-        return document | {"Meta": document.get("Meta", {}) | notes}
+        """One of "create", "change" and "delete", or "adopt" or "release" if only the claim changes."""
+        if not self.changes_entry:
+            return "adopt" if self.claim else "release"
+        if self.wanted is None:
+            return "delete"
+        return "change" if self.stored else "create"
 
     def difference(self) -> list[str]:
         """Returns the lines of a unified diff, without secret keys."""
@@ -148,45 +64,127 @@ class PlannedChange:
             json.dumps(side.public, indent=2, ensure_ascii=False).split("\n") if side else []
             for side in (self.stored, self.wanted)
         )
-        if old == new and self.verb == "change":
+        if old == new and self.changes_entry:
             return ["Only a secret key differs."]
         return list(unified_diff(old, new, lineterm=""))[2:]
 
 
-def compare(
-    wanted: Versions, stored: Versions, ownership: Ownership, *, prunes: bool, forces: bool = False
-) -> Iterator[PlannedChange]:
-    """Yields the changes, with writes in the order of their kinds and then deletions in the reverse one."""
+@dataclass
+class Comparison:
+    """How the primary differs from a directory."""
+
+    changes: dict[EntryKey, PlannedChange] = field(default_factory=dict)
+    unpruned: list[EntryVersion] = field(default_factory=list)
+    """The directory's entries that have no file, and stay because `-prune` is missing."""
+    unowned: list[EntryVersion] = field(default_factory=list)
+    """The entries that people have written, and that belong to no directory."""
+
+
+def compare(files: Versions, stored: Versions, ownership: Ownership, *, prunes: bool) -> Comparison:
+    """Returns the changes in the order of their kinds and names."""
+    comparison = Comparison()
     ranks = {kind: rank for rank, kind in enumerate(kinds.ENTRY_TYPES)}
-    keys = sorted(wanted | stored, key=lambda key: (ranks[key[0]], key))
-    for key in filter(wanted.__contains__, keys):
-        new = wanted[key]
-        old = stored.get(key)
-        if old is None:
-            yield PlannedChange(new, None, ownership.mark(new))
-        elif not new.is_like(old):
-            conflict = _conflict(old, ownership)
-            if new.digest == old.digest and not ownership.has_applied(old, old):
-                conflict = conflict or "has another secret key, which may be newer than the export"
-            yield PlannedChange(new, old, ownership.mark(new), conflict)
-        elif _needs_adoption(old, ownership, forces=forces):
-            yield PlannedChange(new, old, ownership.mark(new))
-    for key in reversed(keys) if prunes else ():
-        if key not in wanted and ownership.manages(stored[key]):
-            yield PlannedChange(None, stored[key], conflict=_conflict(stored[key], ownership))
+    for key in sorted({*files, *stored, *ownership.seen}, key=lambda key: (ranks[key[0]], key)):
+        entry = stored.get(key)
+        seen = ownership.seen.get(key)
+        own_part = part_of_directory(entry, files.get(key), seen)
+        if key in files:
+            change = _follow_file(files[key], entry, own_part, ownership)
+        elif seen and seen.digest:
+            change = _drop(seen, entry, own_part, ownership)
+            if (own_part or change.conflict) and not prunes:
+                comparison.unpruned += [own_part] if own_part else []
+                change = PlannedChange(seen.kind, seen.name, entry, entry, seen)
+        else:
+            comparison.unowned += [own_part] if own_part and key not in ownership.foreign else []
+            if seen is None:
+                continue
+            change = PlannedChange(seen.kind, seen.name, entry, entry, None)
+        if change.changes_entry or change.conflict or change.claim != ownership.recorded.get(key):
+            comparison.changes[key] = change
+    return comparison
 
 
-def _needs_adoption(stored: EntryVersion, ownership: Ownership, *, forces: bool) -> bool:
-    if manager := ownership.other_manager(stored):
-        return forces and manager != ACME
-    return not (ownership.manages(stored) and ownership.has_seen(stored, stored))
+def part_of_directory(
+    stored: EntryVersion | None, file: EntryVersion | None, seen: Claim | None
+) -> EntryVersion | None:
+    """Returns a stored entry without what our commands have generated, unless the directory has that too."""
+    if stored is None or (seen and stored.has_digest(seen.digest)):
+        return stored
+    if file and generated.would_replace_generated(file, stored):
+        return stored
+    return generated.without_generated(stored)
 
 
-def _conflict(stored: EntryVersion, ownership: Ownership) -> str:
-    if ownership.has_seen(stored, stored):
-        return ""
-    if manager := ownership.other_manager(stored):
-        return f"is managed by {manager}"
-    if ownership.manages(stored):
-        return "has changed since it was exported or applied"
-    return "was written in another way"
+def _follow_file(
+    file: EntryVersion,
+    stored: EntryVersion | None,
+    own_part: EntryVersion | None,
+    ownership: Ownership,
+) -> PlannedChange:
+    kind = file.entry.KIND
+    name = file.entry.name
+    conflict = ""
+    if other := ownership.foreign.get(file.key):
+        conflict = f"belongs to the directory {other[0]} from {other[1].origin}"
+    if own_part and file.is_like(own_part):
+        claim = ownership.claim(file.entry, own_part.whole_digest)
+        return PlannedChange(kind, name, stored, stored, claim, conflict)
+    seen = ownership.seen.get(file.key)
+    conflict = conflict or _conflict(seen, own_part, ownership)
+    # A token that sees no key can still compare, and the primary refuses its writes.
+    if not (stored and stored.lacks_secrets):
+        file = file.with_secrets_of(stored)
+    if (
+        seen
+        and own_part
+        and seen.digest != own_part.whole_digest
+        and file.secrets != own_part.secrets
+    ):
+        conflict = conflict or "has another secret key, which may be newer than the export"
+    claim = ownership.claim(file.entry, file.whole_digest)
+    return PlannedChange(kind, name, stored, _in_place_of(own_part, stored, file), claim, conflict)
+
+
+def _drop(
+    seen: Claim, stored: EntryVersion | None, own_part: EntryVersion | None, ownership: Ownership
+) -> PlannedChange:
+    is_gone = own_part is None and seen.datacenter in ("", ownership.datacenter)
+    conflict = "" if is_gone else _conflict(seen, own_part, ownership)
+    wanted = _in_place_of(own_part, stored, None) if own_part else stored
+    return PlannedChange(seen.kind, seen.name, stored, wanted, None, conflict)
+
+
+def _in_place_of(
+    own_part: EntryVersion | None, stored: EntryVersion | None, file: EntryVersion | None
+) -> EntryVersion | None:
+    """Returns the entry that has the file in place of the directory's part, and keeps the rest."""
+    if stored is None:
+        return file
+    wanted = file if own_part is stored else generated.with_generated(file, stored)
+    if wanted is None and stored.entry.KIND == kinds.MESH and stored.requests:
+        wanted = EntryVersion.of({"Kind": kinds.MESH})
+    return wanted and EntryVersion(wanted.entry, stored.requests)
+
+
+def _conflict(seen: Claim | None, own_part: EntryVersion | None, ownership: Ownership) -> str:
+    """Says what somebody else has done to an entry since the directory saw it, or returns ""."""
+    if seen is None or not seen.digest:
+        if own_part is None:
+            return ""
+        generator = generated.generator_of(own_part)
+        return f"is managed by {generator}" if generator else "was written in another way"
+    if seen.digest == UNKNOWN_DIGEST:
+        return (
+            f"{'differs' if own_part else 'is missing'}, and no version of it has been recorded yet"
+        )
+    if seen.datacenter not in ("", ownership.datacenter):
+        return (
+            f"belongs to the former primary {seen.datacenter}, where it stays until you delete it,"
+            f" and {ownership.datacenter} has its own"
+        )
+    if own_part is None:
+        return "was deleted since it was exported or applied"
+    return (
+        "" if own_part.has_digest(seen.digest) else "has changed since it was exported or applied"
+    )

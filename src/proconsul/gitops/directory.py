@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import mkstemp
@@ -14,21 +15,36 @@ import msgspec
 
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import MAX_FILE_BYTES, parse_object
+from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, Claim
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
-from proconsul.gitops.changes import ACME, ExportedVersion, Ownership, Versions
-from proconsul.gitops.documents import EntryVersion
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.gitops.documents import EntryVersion, Versions
+from proconsul.gitops.identity import Origin, origin_of
 from proconsul.gitops.primary import is_derived
 from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.runtime import regular_file
 from proconsul.util.command_errors import CommandError, file_errors
-from proconsul.util.listing import some_names
 from proconsul.wire import hcl
 
-EXPORTED = ".exported"
-"""The file in which `export` notes what it has read."""
+MANIFEST = ".directory"
+OLDER_EXPORT = ".exported"
+"""The file in which `export` of release 0.3.0 noted what it had read. Remove in 0.5.0."""
 _SUFFIXES = (".hcl", ".json")
 _STEM_CHARS_MAX = 200
+
+
+class Manifest(GoStruct, frozen=True, omit_defaults=True):
+    """The contents of the file `.directory`."""
+
+    id: str
+    complete: bool = False
+    """True if every entry that people write should be in a directory, so that any other is drift."""
+    revision: str = ""
+    """The revision of the servers' record at the last export."""
+    exported: tuple[Claim, ...] | None = None
+    """What the last export has read, where that differs from the record. None if there was no export."""
 
 
 @dataclass
@@ -36,18 +52,38 @@ class EntryDirectory:
     """What a directory holds. `versions` and `paths` have the same keys."""
 
     root: Path
-    ownership: Ownership
+    origin: Origin
+    manifest: Manifest
+    has_manifest: bool
+    """False if `manifest` is not in a file yet."""
+    older_export: list[tuple[str, str]] | None
+    """The kinds and names in `OLDER_EXPORT`, or None without that file."""
     versions: Versions = field(default_factory=dict)
     paths: dict[EntryKey, Path] = field(default_factory=dict)
     unread: list[Path] = field(default_factory=list)
     """The files in YAML, which their author may take for entries."""
 
+    @property
+    def folder(self) -> str:
+        """The name of the folder, as release 0.3.0 noted it. Remove in 0.5.0."""
+        return _file_name(Path(os.path.abspath(self.root)).name)
 
-def load(root: Path, owner: str, *, is_default_owner: bool) -> EntryDirectory:
-    """Reads all files in HCL and JSON below `root`, except hidden ones. The error names every bad file."""
-    names = reversed(Path(os.path.abspath(root)).parts) if is_default_owner else ()
-    folders = tuple(_file_name(name) for name in names)
-    directory = EntryDirectory(root, Ownership(owner, _read_exported(root / EXPORTED), folders))
+
+def load(root: Path, owner: str) -> EntryDirectory:
+    """Reads all files in HCL and JSON below `root`, except hidden ones. The error names every bad file.
+
+    `owner` is the ID that the user has chosen, or "".
+    """
+    origin = origin_of(root)
+    older_export = _read_older_export(root / OLDER_EXPORT)
+    stored = _read_manifest(root / MANIFEST)
+    if stored and owner not in ("", stored.id):
+        raise CommandError(
+            f"{root} already has the ID {stored.id}: leave -owner out. If it is a copy that should"
+            f" become a directory of its own, delete {root / MANIFEST}"
+        )
+    manifest = stored or Manifest(owner or origin.new_id(), complete=older_export is not None)
+    directory = EntryDirectory(root, origin, manifest, stored is not None, older_export)
     problems = []
     for path in _files(root, ()):
         if path.suffix.lower() in (".yaml", ".yml"):
@@ -102,9 +138,22 @@ def _read_entry(path: Path) -> EntryVersion:
     return EntryVersion.of(raw)
 
 
-def _read_exported(path: Path) -> dict[EntryKey, ExportedVersion]:
+def _read_manifest(path: Path) -> Manifest | None:
+    if not os.path.lexists(path):
+        return None
+    with file_errors("Cannot read the ID of the directory", str(path)):
+        text = regular_file.read(path)
+    with suppress(msgspec.DecodeError):
+        manifest: Manifest = msgspec.json.decode(text, type=prepared(Manifest))
+        kinds = {claim.kind for claim in manifest.exported or ()}
+        if DIRECTORY_ID.fullmatch(manifest.id) and kinds <= ENTRY_TYPES.keys():
+            return manifest
+    raise CommandError(f"{path} is damaged, or from a newer release: restore it from git")
+
+
+def _read_older_export(path: Path) -> list[tuple[str, str]] | None:
     if not os.path.exists(path):
-        return {}
+        return None
     with file_errors("Cannot read the record of the export", str(path)):
         lines = regular_file.read(path).splitlines()
     try:
@@ -113,73 +162,17 @@ def _read_exported(path: Path) -> dict[EntryKey, ExportedVersion]:
         raise CommandError(
             f"{path} is damaged: restore it, or delete it and export again"
         ) from None
-    return {(kind, name): ExportedVersion(digest, index) for kind, name, digest, index in rows}
+    return [(kind, name) for kind, name, _, _ in rows if kind in ENTRY_TYPES]
 
 
-@dataclass
-class ExportResult:
-    """The outcome of an export."""
-
-    exported: Versions
-    left_out: dict[str, list[str]]
-    """The titles of the entries that were not exported, by their manager."""
-    written: list[Path] = field(default_factory=list)
-    removed: list[Path] = field(default_factory=list)
+def write_manifest(directory: EntryDirectory, manifest: Manifest) -> None:
+    """Replaces the file `.directory`."""
+    text = msgspec.json.format(msgspec.json.encode(manifest), indent=2).decode()
+    _write(directory.root / MANIFEST, f"{text}\n")
 
 
-def export(
-    directory: EntryDirectory, stored: Versions, *, takes_all: bool, with_keys: bool, forces: bool
-) -> ExportResult:
-    """Makes the directory equal to the primary. Files that say the same stay as they are."""
-    result = _select(directory, stored, takes_all=takes_all)
-    locked = [row.title for row in result.exported.values() if row.lacks_secrets]
-    if with_keys and locked:
-        raise CommandError(
-            f'The token may not read the key of the {some_names(locked)}: use one with mesh = "write"'
-        )
-    files = directory.versions
-    stale = [key for key in files if not (key in stored and files[key].is_like(stored[key]))]
-    edited = [
-        str(directory.paths[key])
-        for key in stale
-        if not directory.ownership.has_seen(files[key], stored.get(key))
-        or (key in stored and files[key].digest == stored[key].digest)  # Only a secret differs.
-    ]
-    if edited and not forces:
-        raise CommandError(
-            f"These files differ from the primary, and may have changes that were never applied:"
-            f" {some_names(edited)}\nCommit or apply them. Then -force replaces or removes them"
-        )
-    replaced = set(stale)
-    for key, version in result.exported.items():
-        if key not in files or key in stale or (with_keys and files[key].lacks_secrets):
-            result.written.append(_write_entry(directory, version, with_keys=with_keys))
-            replaced.add(key)
-    for key in sorted(replaced & files.keys()):
-        if (path := directory.paths[key]) not in result.written:
-            with file_errors("Cannot remove an entry", str(path)):
-                path.unlink()
-            result.removed.append(path)
-    rows = sorted(
-        (*key, row.digest, row.entry.create_index) for key, row in result.exported.items()
-    )
-    _write(directory.root / EXPORTED, "".join(f"{json.dumps(row)}\n" for row in rows))
-    return result
-
-
-def _select(directory: EntryDirectory, stored: Versions, *, takes_all: bool) -> ExportResult:
-    """A file with an issued certificate would undo its next renewal, so none is ever written."""
-    result = ExportResult({}, {})
-    for key, version in stored.items():
-        manager = directory.ownership.other_manager(version)
-        if not manager or (manager != ACME and (takes_all or key in directory.versions)):
-            result.exported[key] = version
-        else:
-            result.left_out.setdefault(manager, []).append(version.title)
-    return result
-
-
-def _write_entry(directory: EntryDirectory, version: EntryVersion, *, with_keys: bool) -> Path:
+def write_entry(directory: EntryDirectory, version: EntryVersion, *, with_keys: bool) -> Path:
+    """Writes an entry as JSON, beside its present file if it has one. Returns the path."""
     if known := directory.paths.get(version.key):
         path = known.with_suffix(".json")
     else:
@@ -202,7 +195,7 @@ def _file_name(name: str) -> str:
 
 def _write(path: Path, text: str, *, is_secret: bool = False) -> None:
     """Replaces a file atomically."""
-    with file_errors("Cannot write the export", str(path)):
+    with file_errors("Cannot write to the directory", str(path)):
         path.parent.mkdir(parents=True, exist_ok=True)
         descriptor, draft = mkstemp(dir=path.parent, prefix=".")
         with open(descriptor, "w", encoding="utf-8", errors="surrogateescape") as file:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from hashlib import sha256
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
@@ -27,10 +28,12 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
 from proconsul.mesh.config_entries.transition import EntryKey, key_of
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 HIDDEN = "<hidden>"
 """Stands for a secret key. In a file, it means the key that is stored."""
+APPLIED_NOTE = "proconsul-applied"
+"""The note that release 0.3.0 left in the entries that it applied. Remove in 0.5.0."""
 _NOTE_PREFIX = "proconsul-"
 _PRIVATE_KEY = re.compile(
     r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----.*?(-----END [A-Z0-9 ]*PRIVATE KEY-----\s*|\Z)",
@@ -77,8 +80,36 @@ class EntryVersion:
 
     @cached_property
     def digest(self) -> str:
-        """Tells versions apart. It covers no secret, since many tokens can read it."""
-        return sha256(_encode(self.public).encode()).hexdigest()[:_DIGEST_CHARS]
+        """Tells versions apart. It covers no secret, since an export commits it to git."""
+        return _hash(_encode(self.public))
+
+    @cached_property
+    def secrets(self) -> list[str]:
+        """The values with a secret key that every reader of the entry gets.
+
+        The key of a certificate is not among them. It changes only together with the certificate.
+        """
+        is_certificate = self.entry.KIND == kinds.INLINE_CERTIFICATE
+        return [] if is_certificate else sorted(_hidden_values(self.document, self.public))
+
+    @property
+    def whole_digest(self) -> str:
+        """The digest, followed by one of the secrets if there are any. Only the servers store it."""
+        return self.digest + (_hash(json.dumps(self.secrets)) if self.secrets else "")
+
+    def has_digest(self, digest: str) -> bool:
+        """Returns True for either digest of this version."""
+        return digest in (self.digest, self.whole_digest)
+
+    @property
+    def requests(self) -> dict[str, str]:
+        """The notes that must outlast a write, such as those of `intention disconnect`."""
+        return {key: value for key, value in self.notes.items() if key != APPLIED_NOTE}
+
+    def body(self) -> View:
+        """Returns the JSON to write, which is the document with the notes."""
+        meta = self.document.get("Meta", {}) | self.notes
+        return self.document | ({"Meta": meta} if meta else {})
 
     @property
     def lacks_secrets(self) -> bool:
@@ -96,11 +127,22 @@ class EntryVersion:
         """Returns a copy with the stored keys in place of the hidden ones. Raises `CommandError`."""
         if not self.lacks_secrets:
             return self
-        return EntryVersion.of(_restore(self.document, stored.document if stored else None))
+        with error_prefix(f"The {self.title} is incomplete"):
+            return EntryVersion.of(_restore(self.document, stored.document if stored else None))
+
+
+Versions: TypeAlias = dict[EntryKey, EntryVersion]
+
+
+def _hash(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:_DIGEST_CHARS]
 
 
 def _encode(document: View) -> str:
-    """Documents are compared as JSON, because in Python True equals 1."""
+    """Documents are compared as JSON, because in Python True equals 1. The order of sources has no effect."""
+    if document["Kind"] == kinds.SERVICE_INTENTIONS:
+        sources = (json.dumps(source, sort_keys=True) for source in document.get("Sources", ()))
+        document = document | {"Sources": sorted(sources)}
     return json.dumps(document, sort_keys=True)
 
 
@@ -142,6 +184,16 @@ def _redact(value: Any, name: str = "") -> Any:
     if name == "PrivateKey" and _PRIVATE_KEY.search(value):  # Servers hide the whole field, too.
         return HIDDEN
     return _PRIVATE_KEY.sub(HIDDEN, value)
+
+
+def _hidden_values(value: Any, redacted: Any) -> Iterator[str]:
+    if isinstance(value, dict):
+        value, redacted = list(value.values()), list(redacted.values())
+    if isinstance(value, list):
+        for pair in zip(value, redacted, strict=True):
+            yield from _hidden_values(*pair)
+    elif isinstance(value, str) and value != redacted:
+        yield value
 
 
 def _restore(value: Any, stored: Any, name: str = "") -> Any:

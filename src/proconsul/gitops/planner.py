@@ -1,127 +1,103 @@
-"""Turns the changes for a directory into a checked and ordered plan, and applies it."""
+"""Checks the changes for a directory as the servers will, and commits them as one transaction."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping
+from typing import Any, TypeAlias
 
-from msgspec import structs
+from msgspec.structs import replace
 
-from proconsul.gitops.changes import PlannedChange, Versions
+from proconsul.client import ApiError, Client, models
+from proconsul.domain.catalog.bounds import excess_in_entry
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.transaction import KEEP
+from proconsul.domain.requirements import unsupported_fields_in
+from proconsul.gitops.changes import PlannedChange
 from proconsul.gitops.directory import EntryDirectory
-from proconsul.gitops.flows import MeshTransition
-from proconsul.gitops.ordering import NoSafeOrderError, SafeOrder, find_order
-from proconsul.gitops.primary import PrimaryEntries
-from proconsul.gitops.validation import TrialState, own_problem
-from proconsul.mesh.config_entries.transition import EntriesByKey
+from proconsul.gitops.documents import EntryVersion
+from proconsul.gitops.ownership import Ownership
+from proconsul.gitops.primary import PrimaryState
+from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.mesh.config_entries.trial import try_changes
 from proconsul.util.command_errors import CommandError
 
-_NEW_INDEX = 1 << 62
-"""The `CreateIndex` that is assumed for new entries."""
+Changes: TypeAlias = Mapping[EntryKey, PlannedChange]
+
+_TOO_LARGE = 413
+_TIMEOUT_S = 120.0
 
 
-@dataclass(frozen=True, repr=False)
-class ApplyPlan:
-    """Changes in the order of their writes. They were planned against the versions in `stored`."""
+def validate(directory: EntryDirectory, state: PrimaryState, changes: Changes) -> None:
+    """Raises `CommandError` that names all files at fault. It needs no permission to write.
 
-    changes: list[PlannedChange]
-    stored: Versions
-    order: SafeOrder
-
-
-def make_plan(
-    directory: EntryDirectory,
-    stored: Versions,
-    changes: Sequence[PlannedChange],
-    default_policies: tuple[bool, ...],
-) -> ApplyPlan:
-    """Validates and orders the changes. Raises `CommandError` that names all entries at fault."""
-    changes = _completed(directory, changes)
-    by_key = {change.key: change for change in changes}
-    old = {key: version.entry for key, version in stored.items()}
-    new = _after(old, changes)
-    _refuse_invalid(list(_misfits(directory, old, new)))
-    transition = MeshTransition(old, new, default_policies)
-    try:
-        order = find_order(transition, [key for key in by_key if key in transition.changed])
-    except NoSafeOrderError as error:
-        reasons = (f"  To {by_key[key].action} first {why}" for key, why in error.reasons.items())
-        raise CommandError(
-            "\n".join(["Nothing was changed, because no order of these changes is safe:", *reasons])
-            + "\nApply them in two steps. In the first, only remove the access or the references"
-            " that will end"
-        ) from None
-    adoptions = [change for change in changes if change.key not in transition.changed]
-    return ApplyPlan([*(by_key[key] for key in order.keys), *adoptions], stored, order)
-
-
-def _completed(directory: EntryDirectory, changes: Sequence[PlannedChange]) -> list[PlannedChange]:
-    """Returns the changes with their secret keys, if each entry is valid by itself."""
-    completed = []
-    problems = []
-    for planned in changes:
-        change = planned
-        try:
-            # A token that sees no key can still compare, and the primary refuses its writes.
-            if change.wanted and not (change.stored and change.stored.lacks_secrets):
-                change = replace(change, wanted=change.wanted.with_secrets_of(change.stored))
-            is_whole = change.wanted and not change.wanted.lacks_secrets
-            if is_whole and (problem := own_problem(change)):
-                raise CommandError(problem.reason)
-        except CommandError as error:
-            problems.append(f"{directory.paths[change.key]}: {error}")
-        completed.append(change)
-    _refuse_invalid(problems)
-    return completed
-
-
-def _after(old: EntriesByKey, changes: Sequence[PlannedChange]) -> EntriesByKey:
-    """Returns the final entries. Those whose contents stay are the same objects."""
-    new = dict(old)
-    for change in changes:
-        if change.wanted is None:
-            del new[change.key]
-        elif change.verb != "adopt":
-            age = change.stored.entry.create_index if change.stored else _NEW_INDEX
-            new[change.key] = structs.replace(change.wanted.entry, create_index=age)
-    return new
-
-
-def _misfits(directory: EntryDirectory, old: EntriesByKey, new: EntriesByKey) -> Iterator[str]:
-    """Describes the entries that would not fit to the others in the end, unless they do not fit now."""
-    before = TrialState(old)
-    after = TrialState(new)
-    for key, entry in new.items():
-        misfit = after.misfit(key, entry)
-        if misfit and (entry is not old.get(key) or not before.misfit(key, entry)):
-            place = directory.paths.get(key) or f"The primary's {entry.KIND} {entry.name}"
-            yield f"{place}: {misfit.reason}"
-
-
-def _refuse_invalid(problems: Sequence[str]) -> None:
-    if problems:
-        head = "Nothing was changed, because these entries would be invalid:"
-        raise CommandError("\n".join([head, *problems]))
-
-
-def apply_plan(
-    plan: ApplyPlan, primary: PrimaryEntries, report: Callable[[PlannedChange, str | None], None]
-) -> None:
-    """Writes a plan, after the leader has checked all of its changes. Raises `CommandError`.
-
-    `report` gets each change that was made, and its warning. An interruption needs no cleanup.
+    If the token reads only a part of the entries, then only the servers can tell whether they fit together.
     """
-    expected = dict(plan.stored)
-    if len(plan.changes) > 1:
-        present = TrialState({key: version.entry for key, version in expected.items()})
-        for change in plan.changes:
-            entry = change.wanted.entry if change.wanted else None
-            primary.dry_run(change, fits_now=not present.misfit(change.key, entry))
-        primary.require_all_unchanged(expected)
-    for change in plan.changes:
-        primary.require_unchanged(plan.order.dependencies.get(change.key, ()), expected)
-        report(change, primary.write(change))
-        if change.wanted:
-            expected[change.key] = change.wanted
-        else:
-            del expected[change.key]
+    wanted = {key: change.wanted for key, change in changes.items() if change.changes_entry}
+    problems = [
+        (key, reason)
+        for key, version in wanted.items()
+        if version and not version.lacks_secrets
+        for reason in list(_own_problems(version))[:1]
+    ]
+    if not (problems or state.filtered_kinds):
+        stored = {key: version.entry for key, version in state.stored.items()}
+        entries = {key: version.entry if version else None for key, version in wanted.items()}
+        problems = list(try_changes(stored, entries, {}))
+    if problems:
+        lines = dict.fromkeys(
+            f"{_place(directory, changes, key)}: {reason}" for key, reason in problems
+        )
+        head = "Nothing was changed, because these entries would be invalid:"
+        raise CommandError("\n".join([head, *lines]))
+
+
+def _own_problems(version: EntryVersion) -> Iterator[str]:
+    for path in unsupported_fields_in(version.entry):
+        yield f"proconsul does not have the field {path}: remove it"
+    if excess := excess_in_entry(version.entry):
+        yield excess.reason
+    yield from version.entry.problems()
+
+
+def _place(directory: EntryDirectory, changes: Changes, key: EntryKey) -> str:
+    if path := directory.paths.get(key):
+        return str(path)
+    return f"Without the {changes[key].title}" if key in changes else f"The {' '.join(key)}"
+
+
+def commit(
+    client: Client, ownership: Ownership, changes: Changes
+) -> models.DirectoryTransactionResult:
+    """Sends the transaction. Raises `CommandError`, which says whether the outcome is known."""
+    body = {
+        "Directory": ownership.record.id,
+        "Revision": ownership.record.revision,
+        "Changes": [_request(change, ownership.owner_of(key)) for key, change in changes.items()],
+    }
+    try:
+        return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
+    except ApiError as error:
+        if error.status == _TOO_LARGE or "too large" in str(error):
+            raise CommandError(
+                f"Nothing was changed, because {len(changes)} changes are too large for one"
+                f" transaction: {error}\nAdd the files in several steps"
+            ) from None
+        raise CommandError(
+            f"Cannot apply the directory: {error}\nNo part of the changes was made without the"
+            " others. `proconsul config diff` shows what still differs"
+        ) from None
+
+
+def _request(change: PlannedChange, owner: str) -> dict[str, Any]:
+    request: dict[str, Any] = {"Op": KEEP, "Kind": change.kind, "Name": change.name}
+    request["Index"] = change.stored.entry.modify_index if change.stored else 0
+    request["Owner"] = owner
+    if change.changes_entry and change.wanted:
+        request |= {"Op": kinds.UPSERT, "Entry": change.wanted.body()}
+        request["Name"] = change.wanted.entry.name
+    elif change.changes_entry:
+        request["Op"] = kinds.DELETE
+    if change.claim:
+        request["Claim"] = json_view(replace(change.claim, name=request["Name"]))
+    return request

@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
+from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from proconsul.client import ApiError, Client, calls
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules
+from proconsul.domain.base import prepared
 from proconsul.domain.codec.json_view import View
-from proconsul.domain.errors import PermissionDeniedError, UnknownKindError
+from proconsul.domain.errors import PermissionDeniedError, UnknownKindError, UnknownMethodError
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
-from proconsul.gitops.changes import PlannedChange, Versions
-from proconsul.gitops.documents import HIDDEN, EntryVersion
-from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.gitops.documents import HIDDEN, EntryVersion, Versions
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.defaults import ANONYMOUS_SECRET
+from proconsul.util.listing import some_names
 
 _ANY_NAME = "any_other"
-_NO_INDEX = (1 << 63) - 1
-"""No entry has this index, so a check-and-set with it writes nothing."""
-_ATTEMPTS = 3
 _READ_REMEDY = (
     'Use a token with operator = "read", and with policy = "read" and intentions = "read" for'
     ' service_prefix ""'
@@ -36,109 +34,83 @@ def is_derived(entry: kinds.ConfigEntry) -> bool:
     return not entry.can_write(Authorizer(PolicyRules(), default_allow=True))
 
 
-class PrimaryEntries:
-    """The entries of the datacenter that `client` addresses."""
+@dataclass
+class PrimaryState:
+    """The entries that users can write, and the records of all directories, as one token sees them."""
 
-    def __init__(self, client: Client) -> None:
-        self.client = client
-        self.unknown_kinds: set[str] = set()
-        """The kinds that `read_all` took for empty, because the agent or the servers lack them."""
+    records: DirectoryRecords | None
+    """None if the agent or the servers are too old to have any."""
+    stored: Versions = field(default_factory=dict)
+    unknown_kinds: set[str] = field(default_factory=set)
+    """The kinds that count as empty, because the agent or the servers lack them."""
+    filtered_kinds: list[str] = field(default_factory=list)
+    """The kinds of which the token may not read all entries."""
 
-    def read_all(self) -> Versions:
-        """Returns every entry that users can write. A token that sees only a part is refused."""
-        versions = (_decode(body) for kind in kinds.ENTRY_TYPES for body in self._list(kind))
-        return {row.key: row for row in versions if not is_derived(row.entry)}
-
-    def _list(self, kind: str) -> list[View]:
-        try:
-            response = self.client.send(calls.config.list(kind, consistent=True))
-            if self.client.settings.token in (None, "", ANONYMOUS_SECRET):
-                # Servers do not tell anonymous callers that a list was filtered.
-                self.client.config.get(kind, _ANY_NAME)
-        except UnknownKindError:
-            if kind != kinds.SERVICE_INTENTIONS:
-                self.unknown_kinds.add(kind)
-                return []
+    def require_all(self, reason: str) -> None:
+        """Raises unless the token may read all entries. `reason` says why that is needed."""
+        if self.filtered_kinds:
             raise CommandError(
-                "The primary keeps no intentions in config entries: upgrade its servers"
-            ) from None
-        except PermissionDeniedError as error:
-            raise CommandError(
-                f"Cannot read the primary's {kind} entries: {error}\n{_READ_REMEDY}, and run the"
-                " command outside of a branch"
-            ) from None
-        if response.headers.get("x-consul-results-filtered-by-acls"):
-            raise CommandError(f"The token may not read all {kind} entries. {_READ_REMEDY}")
-        return response.result()
+                f"The token may not read all {some_names(self.filtered_kinds)} entries, {reason}."
+                f" {_READ_REMEDY}"
+            )
 
-    def default_policies(self) -> tuple[bool, ...]:
-        """Returns whether calls pass without an intention: `(True,)`, `(False,)`, or both if unknown."""
-        intention = self.client.intention
-        # An intention for all services covers only the default namespace, unless it names all.
-        if all(row.destination_namespace != kinds.WILDCARD for row in intention.list()):
-            with suppress(ApiError):
-                nobody = f"{_ANY_NAME}/{_ANY_NAME}"
-                return (intention.check(source=nobody, destination=nobody).allowed,)
-        return True, False
 
-    def dry_run(self, change: PlannedChange, *, fits_now: bool) -> None:
-        """Lets the leader check a change, without effect. Unless it `fits_now`, only permissions count."""
-        try:
-            self.client.config.put(change.body(), cas=_NO_INDEX)
-        except ApiError as error:
-            if isinstance(error, PermissionDeniedError) or (fits_now and change.wanted):
-                raise CommandError(f"The primary refuses to {change.action}: {error}") from None
+def read_state(client: Client) -> PrimaryState:
+    """Reads the datacenter that `client` addresses. The reads are not atomic, but a transaction notices that.
 
-    def require_all_unchanged(self, expected: Versions) -> None:
-        """Checks that no entry has changed. Reading each kind is not atomic, and planning takes time."""
-        present = self.read_all()
-        for key in sorted(present | expected):
-            _require_same(key, present.get(key), expected.get(key))
+    The records are read first. An `apply` in between then causes a conflict, and cannot hide one.
+    """
+    state = PrimaryState(_read_records(client))
+    for kind in kinds.ENTRY_TYPES:
+        versions = map(_decode, _list(client, kind, state))
+        state.stored |= {row.key: row for row in versions if not is_derived(row.entry)}
+    return state
 
-    def require_unchanged(self, keys: Iterable[EntryKey], expected: Versions) -> None:
-        """Checks that these entries still have the expected contents, or are still absent."""
-        for key in sorted(keys):
-            self._read_unchanged(key, expected.get(key))
 
-    def write(self, change: PlannedChange) -> str | None:
-        """Makes a change with check-and-set, and returns the agent's warning if it has one.
-
-        A new status or a renewed certificate is no conflict.
-        """
-        warning = None
-        stored = change.stored
-        config = self.client.config
-        for _ in range(_ATTEMPTS):
-            index = stored.entry.modify_index if stored else 0
-            with error_prefix(f"Cannot {change.action}"):
-                if change.wanted is None:
-                    entry = change.subject.entry
-                    is_done = config.delete_with_cas(entry.KIND, entry.name, index)
-                else:
-                    body = PlannedChange(change.wanted, stored, change.mark).body()
-                    response = self.client.send(calls.config.put(body, cas=index))
-                    is_done = response.result()
-                    warning = response.headers.get("x-proconsul-warning")
-            if is_done:
-                return warning
-            stored = self._read_unchanged(change.key, change.stored)
+def _read_records(client: Client) -> DirectoryRecords | None:
+    try:
+        response = client.send(calls.config.directories())
+    except PermissionDeniedError as error:
         raise CommandError(
-            f"Cannot {change.action}: its index does not match. Run the command on a server of the primary"
-        )
+            f"Cannot read the primary's entries: {error}\n{_READ_REMEDY}, and run the command"
+            " outside of a branch"
+        ) from None
+    except ApiError as error:
+        if error.status in (404, 405) or isinstance(error, UnknownMethodError):
+            return None
+        raise
+    records: DirectoryRecords = msgspec.json.decode(response.body, type=prepared(DirectoryRecords))
+    return records
 
-    def _read_unchanged(self, key: EntryKey, expected: EntryVersion | None) -> EntryVersion | None:
-        body = self.client.config.get(*key, consistent=True)
-        found = _decode(body) if body else None
-        _require_same(key, found, expected)
-        return found
 
-
-def _require_same(key: EntryKey, found: EntryVersion | None, expected: EntryVersion | None) -> None:
-    if not (found.is_like(expected) if found and expected else found is expected):
+def _list(client: Client, kind: str, state: PrimaryState) -> list[View]:
+    try:
+        response = client.send(calls.config.list(kind, consistent=True))
+        if client.settings.token in (None, "", ANONYMOUS_SECRET):
+            # Servers do not tell anonymous callers that a list was filtered.
+            client.config.get(kind, _ANY_NAME)
+    except UnknownKindError:
+        if kind != kinds.SERVICE_INTENTIONS:
+            state.unknown_kinds.add(kind)
+            return []
         raise CommandError(
-            f"The {' '.join(key)} was changed meanwhile, so the remaining changes were not made."
-            " Look at `proconsul config diff`, and repeat the command"
-        )
+            "The primary keeps no intentions in config entries: upgrade its servers"
+        ) from None
+    except PermissionDeniedError as error:
+        raise CommandError(
+            f"Cannot read the primary's {kind} entries: {error}\n{_READ_REMEDY}"
+        ) from None
+    if response.headers.get("x-consul-results-filtered-by-acls"):
+        state.filtered_kinds.append(kind)
+    return response.result()
+
+
+def require_readable(client: Client, state: PrimaryState, files: Versions) -> None:
+    """Raises if the entry of a file may only seem to be missing, because the token may not read it."""
+    for key, version in files.items():
+        if key not in state.stored and key[0] in state.filtered_kinds:
+            with error_prefix(f"Cannot read the primary's {version.title}"):
+                client.config.get(version.entry.KIND, version.entry.name)
 
 
 def _decode(body: View) -> EntryVersion:

@@ -23,7 +23,9 @@ from proconsul.util.gocase import go_lower
 
 PLACEHOLDER = "proconsul-virtual-ip-reservation"
 _ENTRIES = frozenset({MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS})
-ADDRESS_COMMANDS = _ENTRIES | {MessageType.REGISTER, MessageType.DEREGISTER, MessageType.TXN}
+ADDRESS_COMMANDS = _ENTRIES | {
+    MessageType.REGISTER, MessageType.DEREGISTER, MessageType.TXN, MessageType.ENTRY_TRANSACTION,
+}  # fmt: skip
 """The commands of our leaders that may allocate or release addresses."""
 
 
@@ -91,7 +93,8 @@ def _deletes(type_: MessageType, request: Any) -> bool:
     if type_ is MessageType.TXN:
         parts = (op.service or op.node for op in request.ops or ())
         return any(part.verb.startswith("delete") for part in parts if part)
-    return type_ is MessageType.DEREGISTER
+    # A transaction of entries may release an address. It never takes one, because its command is ours.
+    return type_ in (MessageType.DEREGISTER, MessageType.ENTRY_TRANSACTION)
 
 
 def _retirement() -> bytes:

@@ -155,6 +155,8 @@ def rows_of(
         return frozenset((("query", uuid_key(request.query.id)),))
     if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
         return frozenset((("config entry", request.entry.kind, go_lower(request.entry.name)),))
+    if type_ is MessageType.ENTRY_TRANSACTION:
+        return frozenset(("config entry", *change.key) for change in request.changes)
     if type_ is MessageType.PEERING_WRITE:
         return rows_of_peer(request.peering.name)
     if type_ is MessageType.PEERING_DELETE:

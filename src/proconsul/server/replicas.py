@@ -24,6 +24,7 @@ from proconsul.wire.raft import RaftPeer
 _REPLICATED = frozenset({
     MessageType.ACL_TOKEN_SET, MessageType.ACL_ROLE_SET, MessageType.ACL_POLICY_SET,
     MessageType.INTENTION, MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS,
+    MessageType.ENTRY_TRANSACTION,
 })  # fmt: skip
 """Secondaries copy these rows. An older one may drop a field, and later treat its copy as current."""
 _ADDING_NO_SETTING = (DELETE, UPSERT_WITH_STATUS_CAS)
@@ -71,20 +72,18 @@ class ReplicaTracker:
 
         Raises `StateError`, which names the server, if one cannot store the command.
         """
-        found = command_requirements(request)
-        if type_ in COMMAND_NEEDS:
-            found.append(COMMAND_NEEDS[type_])
+        of_rows = command_requirements(request)
+        found = [*of_rows, COMMAND_NEEDS[type_]] if type_ in COMMAND_NEEDS else of_rows
         if not found:
             return None
-        sets = [self.current()]
-        needs = guarded_needs(found)
+        if problem := self.current().unstorable(found):
+            raise StateError(problem.reason)
         is_copied = type_ in _REPLICATED and getattr(request, "op", "") not in _ADDING_NO_SETTING
-        if needs and is_copied and self._identity.is_primary:
-            sets += self._our_secondaries()
-        for servers in sets:
-            if problem := servers.unstorable(found):
-                raise StateError(problem.reason)
-        return needs
+        if is_copied and guarded_needs(of_rows) and self._identity.is_primary:
+            for servers in self._our_secondaries():  # They get the rows, but not the command.
+                if problem := servers.unstorable(of_rows):
+                    raise StateError(problem.reason)
+        return guarded_needs(found)
 
     def refusal_anywhere(self, needed: Capability, consequence: str) -> Refusal | None:
         """Returns the error if a server here, or one of ours elsewhere, lacks a capability, or None."""

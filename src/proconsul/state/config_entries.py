@@ -42,6 +42,7 @@ from proconsul.state.keys import require_key
 from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import (
     CONFIG_ENTRIES,
+    DIRECTORY_RECORDS,
     INTENTION_ENTRIES,
     INTENTIONS_TO,
     Tables,
@@ -99,6 +100,23 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
+
+
+def replace_unchecked(tx: Transaction, kind: str, name: str, entry: c.ConfigEntry | None) -> None:
+    """Writes an entry, or deletes it for None. The caller has to check that it fits to the others."""
+    existing = tx.t.config_entries.get(entry_key(kind, name))
+    if entry is not None:
+        _write(tx, (), existing, entry.with_status_of(existing), {})
+    elif existing is not None:
+        _delete(tx, (), kind, existing.name)
+
+
+def find(t: Tables, kind: str, name: str) -> c.ConfigEntry | None:
+    """Returns an entry as reads show it, which includes the rows of intentions, or None."""
+    entry = t.config_entries.get(entry_key(kind, name))
+    if kind != c.SERVICE_INTENTIONS:
+        return entry
+    return whole_entry(cast("c.ServiceIntentionsConfigEntry | None", entry), t.rows_to(name))
 
 
 def _write(
@@ -276,11 +294,7 @@ class ConfigEntryQueries:
 
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
-        t = self._tables()
-        entry = t.config_entries.get(entry_key(kind, name))
-        if kind != c.SERVICE_INTENTIONS:
-            return entry
-        return whole_entry(cast("c.ServiceIntentionsConfigEntry | None", entry), t.rows_to(name))
+        return find(self._tables(), kind, name)
 
     def read(self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
         """Returns `compute(find)`, with a watch for only the names that it has looked up.
@@ -300,12 +314,17 @@ class ConfigEntryQueries:
         """Returns True if an entry that Consul 1.8 cannot read was ever written."""
         return INTENTION_ENTRIES in self._tables().index
 
-    def leading_to(self, service: str) -> list[str]:
-        """Returns the service and all services whose discovery chains reach it, in lower case."""
+    def directories_version(self) -> QueryResult[None]:
+        """Returns the index and the watch of the directories' records in a primary."""
+        index = self._tables().max_index(DIRECTORY_RECORDS)
+        return QueryResult(index, None, Watch(self._watches, (DIRECTORY_RECORDS,)))
+
+    def leading_to(self, *services: str) -> list[str]:
+        """Returns the services and all others whose discovery chains reach one, in lower case."""
         callers: dict[str, list[str]] = {}
         for name, keys in self._tables().config_references.items():
             callers.setdefault(go_lower(name), []).extend(caller for _, caller in keys)
-        found = [go_lower(service)]
+        found = list(dict.fromkeys(map(go_lower, services)))
         seen = set(found)
         for name in found:  # it grows meanwhile
             new = sorted(set(callers.get(name, ())) - seen)

@@ -35,13 +35,15 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
     """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
     if kind in _UNRELATED or (kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL):
         return
+    stored = tables.config_entries.get(entry_key(kind, name))
     if (
         tables.rules.validates_mesh_settings
         and proposed
-        and (problem := permissive_problem(tables, proposed))
+        and (problem := permissive_problem(tables, proposed, stored))
     ):
         raise StateError(problem.reason)
-    _check_other_gateway(tables, kind, name)
+    if problem := other_gateway_problem(tables, kind, name):
+        raise StateError(problem.reason)
     if kind == c.INGRESS_GATEWAY and proposed is None:
         return
 
@@ -59,7 +61,7 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         except ChainError as error:
             raise StateError(str(error)) from error
     for gateway in gateways:
-        _check_listeners(gateway, chains, is_proposed=kind == c.INGRESS_GATEWAY)
+        check_listeners(gateway, chains, is_proposed=kind == c.INGRESS_GATEWAY)
 
 
 def as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
@@ -74,10 +76,11 @@ def as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
     )
 
 
-def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> Refusal | None:
+def permissive_problem(
+    tables: Tables, entry: c.ConfigEntry, replaced: c.ConfigEntry | None
+) -> Refusal | None:
     """Returns an error if the entry turns permissive mode on, and the entry `mesh` does not allow that."""
-    stored = tables.config_entries.get(entry_key(entry.KIND, entry.name))
-    old, new = (getattr(version, "mutual_tls_mode", "") for version in (stored, entry))
+    old, new = (getattr(version, "mutual_tls_mode", "") for version in (replaced, entry))
     mesh = tables.config_entries.get(entry_key(c.MESH, c.MESH))
     is_allowed = isinstance(mesh, c.MeshConfigEntry) and mesh.allow_enabling_permissive_mutual_tls
     if new != PERMISSIVE or old == PERMISSIVE or is_allowed:
@@ -88,18 +91,19 @@ def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> Refusal | None:
     )
 
 
-def _check_other_gateway(tables: Tables, kind: str, name: str) -> None:
-    """An ingress and a terminating gateway cannot have the same name."""
+def other_gateway_problem(tables: Tables, kind: str, name: str) -> Refusal | None:
+    """Returns an error if an ingress and a terminating gateway would have the same name."""
     others = {
         c.INGRESS_GATEWAY: c.TERMINATING_GATEWAY,
         c.TERMINATING_GATEWAY: c.INGRESS_GATEWAY,
     }
     other = others.get(kind, "")
-    if entry_key(other, name) in tables.config_entries:
-        raise StateError(
-            f"cannot create a {go_quote(kind)} config entry with name {go_quote(name)}, "
-            f"a {go_quote(other)} config entry with that name already exists"
-        )
+    if entry_key(other, name) not in tables.config_entries:
+        return None
+    return Refusal(
+        f"cannot create a {go_quote(kind)} config entry with name {go_quote(name)}, "
+        f"a {go_quote(other)} config entry with that name already exists"
+    )
 
 
 def affected_chains(
@@ -154,10 +158,10 @@ def _reachable(names: set[str], find: Callable[[str], c.ConfigEntry | None]) -> 
     return found
 
 
-def _check_listeners(
+def check_listeners(
     gateway: c.IngressGatewayConfigEntry, chains: dict[str, tuple[str, str]], *, is_proposed: bool
 ) -> None:
-    """A listener has the protocol of its services.
+    """Raises `StateError` unless each listener has the protocol of its services, as `compiled` returns it.
 
     When a service is changed, a TCP listener may keep it if its chain is no more than a resolver.
     """

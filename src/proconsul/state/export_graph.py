@@ -32,7 +32,7 @@ from proconsul.util.goquote import go_quote as quote
 from proconsul.util.refusal import Refusal
 
 _CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
-_EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
+EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
 
 
 def applies(t: Tables, command: bytes, unknown: Unknown | None) -> bool:
@@ -43,7 +43,7 @@ def applies(t: Tables, command: bytes, unknown: Unknown | None) -> bool:
     """
     if (decided := protects_exports(command)) is not UNSET:
         return decided
-    of_exports = t.unknown.get((MessageType.CONFIG_ENTRY, _EXPORTS))
+    of_exports = t.unknown.get((MessageType.CONFIG_ENTRY, EXPORTS))
     return b"Hash" in (unknown or ()) or b"Hash" not in (of_exports or ())
 
 
@@ -53,7 +53,7 @@ def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> No
         for _, reason in unsafe_chains(t, proposed) if proposed else ():
             raise StateError(reason)
         return
-    if _EXPORTS not in t.config_entries:
+    if EXPORTS not in t.config_entries:
         return
     old = _stored(t)
     new = ChainEntries.of(
@@ -61,16 +61,18 @@ def check(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> No
     )
     # For the wildcard, Consul takes an entry of any kind for a chain that appears or disappears.
     routed = routed_names(t) | {name} if proposed else routed_names(t) - {name}
-    exported = _exported(t.config_entries[_EXPORTS], routed)
+    exported = exported_names(t.config_entries[EXPORTS], routed)
     for service in sorted(exported & _checked_chains(t, kind, name, proposed)):
-        if problem := chain_problem(service, new) or _new_target(service, old, new):
+        if problem := chain_problem(service, new) or new_target_problem(service, old, new):
             raise StateError(problem.reason)
 
 
 def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[tuple[str, str]]:
     """Yields (service, problem) for the entry `exported-services`, by default for the stored one."""
     entries = _stored(t)
-    for service in sorted(_exported(exports or t.config_entries.get(_EXPORTS), routed_names(t))):
+    for service in sorted(
+        exported_names(exports or t.config_entries.get(EXPORTS), routed_names(t))
+    ):
         if problem := chain_problem(service, entries):
             yield service, problem.reason
 
@@ -102,7 +104,7 @@ def _stored(t: Tables) -> ChainEntries:
     return ChainEntries.of(lambda *key: t.config_entries.get(entry_key(*key)))
 
 
-def _exported(entry: c.ConfigEntry | None, routed: set[str]) -> set[str]:
+def exported_names(entry: c.ConfigEntry | None, routed: set[str]) -> set[str]:
     """Returns the services that are exported to any peer, even to one that does not exist."""
     rows = entry.services if isinstance(entry, c.ExportedServicesConfigEntry) else None
     names = {row.name for row in rows or () if any(to.peer for to in row.consumers or ())}
@@ -121,7 +123,7 @@ def _checked_chains(t: Tables, kind: str, name: str, proposed: c.ConfigEntry | N
     return services | {entry.name for entry in t.intention_entries()}
 
 
-def _new_target(service: str, old: ChainEntries, new: ChainEntries) -> Refusal | None:
+def new_target_problem(service: str, old: ChainEntries, new: ChainEntries) -> Refusal | None:
     """Returns the error if a TCP service gets a target whose name the peer's proxies would not accept."""
     if not any((new.resolver(service), old.resolver(service), old.splitter(service))):
         return None  # it leads to the service itself, before and afterwards

@@ -31,6 +31,7 @@ from proconsul.state import (
     config_entries,
     connect,
     coordinates,
+    directories,
     federation,
     gateways,
     intention_migration,
@@ -256,7 +257,7 @@ _DECODED = frozenset({
     MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
     MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
     MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA, MessageType.KEY_COPY,
-    *peerings.COMMANDS,
+    MessageType.ENTRY_TRANSACTION, *peerings.COMMANDS,
 })  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
 get the bytes, because they keep the fields that our structs lack."""
@@ -268,6 +269,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.TXN: _txn,
     MessageType.CONFIG_ENTRY: intention_migration.apply_entry,
     MessageType.SERVICE_INTENTIONS: config_entries.apply,
+    MessageType.ENTRY_TRANSACTION: directories.apply,
     MessageType.PREPARED_QUERY: prepared_queries.apply,
     MessageType.KVS: _change_key,
     MessageType.KEY_COPY: shared_keys.apply,

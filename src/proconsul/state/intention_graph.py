@@ -29,9 +29,14 @@ _UNRELATED = (
 )
 
 
+def applies(tables: Tables) -> bool:
+    """Returns True if the state machine checks intentions, and not only the leader."""
+    return tables.intentions_migrated or tables.rules.validates_mesh_settings
+
+
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` if the entry of any kind (None: its deletion) must be refused."""
-    if not (tables.intentions_migrated or tables.rules.validates_mesh_settings):
+    if not applies(tables):
         return
 
     def lookup(wanted: str, of: str) -> c.ConfigEntry | None:

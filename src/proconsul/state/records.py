@@ -15,16 +15,19 @@ from proconsul.state.transaction import Transaction
 def command(key: str, value: str) -> ca.CARequest:
     """Returns the command that writes a record. An empty value deletes it."""
     op = ca.CA_SET_PROVIDER_STATE if value else ca.CA_DELETE_PROVIDER_STATE
-    return ca.CARequest(op=op, provider_state=_to_wire(SystemMetadataEntry(key, value)))
+    return ca.CARequest(op=op, provider_state=message(key, value))
 
 
-def insert(tx: Transaction, message: ca.CAConsulProviderState) -> bool:
+def message(key: str, value: str) -> ca.CAConsulProviderState:
+    """Returns the message that carries a record."""
+    return _to_wire(SystemMetadataEntry(key, value))
+
+
+def insert(tx: Transaction, state: ca.CAConsulProviderState) -> bool:
     """Stores the record that a message carries. Returns False if it is the state of a real provider."""
-    if not message.id.startswith(PORTABLE_PREFIX):
+    if not state.id.startswith(PORTABLE_PREFIX):
         return False
-    row = SystemMetadataEntry(
-        message.id, message.root_cert, message.create_index, message.modify_index
-    )
+    row = SystemMetadataEntry(state.id, state.root_cert, state.create_index, state.modify_index)
     tx.put(tx.t.portable_records, row.key, row)
     return True
 

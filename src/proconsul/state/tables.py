@@ -55,6 +55,9 @@ CONFIG_ENTRIES = "config-entries"
 INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
 
+DIRECTORY_RECORDS = "directory-records"
+"""The index of the last `config apply` here. Copying the primary's records does not raise it."""
+
 # With a name in lower case, these are keys of watches. The second reports only what a source may call.
 INTENTIONS_TO = "intentions-to"
 INTENTIONS_FROM = "intentions-from"

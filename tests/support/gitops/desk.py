@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
@@ -22,7 +23,7 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.mesh.virtual_ips import ENABLED
-from proconsul.net.http import Request
+from proconsul.net.http import Request, Response
 from tests.support.configs import changed
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.simulation.commands import Result, block_on, run_blocking, run_command
@@ -32,7 +33,7 @@ State = dict[tuple[str, str], Json]
 
 
 class PrimaryInMemory:
-    """`after_write` runs after each request that has changed an entry, and may lose its response."""
+    """`before_write` and `after_write` surround each transaction. The latter may lose its response."""
 
     def __init__(self, default_policy: str = "deny") -> None:
         self.http = HttpInMemory(has_all_reads=True)
@@ -40,8 +41,9 @@ class PrimaryInMemory:
         acl = changed(context.config.acl, default_intention_policy=default_policy)
         context.config = changed(context.config, acl=acl)
         context.replicas = SimpleNamespace(
-            refusal_among_ours=lambda *_: None, refusal_in_federation=lambda *_: None
+            refusal_anywhere=lambda *_: None, refusal_in_federation=lambda *_: None
         )
+        self.before_write: Callable[[], object] = lambda: None
         self.after_write: Callable[[], object] = lambda: None
 
     async def follow_consul_1_16(self) -> None:
@@ -71,9 +73,15 @@ class PrimaryInMemory:
 
     def exchange(self, request: PreparedCall) -> Generator[Any, None, None]:
         call = request.call
-        raw = block_on(self.send(call.method, request.target, call.body or b""))
+        is_transaction = call.path.endswith("/transaction")
+        if is_transaction:
+            self.before_write()
+        if call.path.endswith("/protocols"):  # Nothing runs here.
+            raw = Response(200, b'{"Services": [], "Unknown": []}')
+        else:
+            raw = block_on(self.send(call.method, request.target, call.body or b""))
         body = raw.body or b"".join(raw.chunks)
-        if call.method != "GET" and body.strip() == b"true":
+        if is_transaction:
             self.after_write()
         response = ApiResponse(call, raw.status, {}, body)
         if raw.status != 200:
@@ -97,7 +105,7 @@ class Desk:
         monkeypatch.setattr(config_directory, "_in_primary", lambda client: client)
 
     def hold(self, entries: Iterable[Json]) -> None:
-        """Replaces the files, but not the record of an export."""
+        """Replaces the files, but not the hidden ones."""
         for path in self.root.glob("[!.]*"):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         for at, entry in enumerate(entries):
@@ -119,7 +127,8 @@ class Desk:
         """Applies exactly these entries, and returns the writes."""
         self.hold(entries)
         lines = (await self.run(f"apply -prune {flags}")).output.splitlines()
-        return [line.removeprefix("==> ") for line in lines[:-1] if line.startswith(("=", "W"))]
+        writes = (line for line in lines if re.match(r"==> \w+ the ", line))
+        return [line.removeprefix("==> ") for line in writes]
 
     async def call(self, use: Callable[[Client], Any]) -> Any:
         return await run_blocking(lambda: use(Client("127.0.0.1:1")))

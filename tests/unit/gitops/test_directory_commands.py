@@ -1,18 +1,15 @@
-"""What `config export`, `config diff` and `config apply` read, replace and delete (ADR 85)."""
+"""What `config export`, `config diff` and `config apply` do with files and secrets (ADR 85)."""
 
 from __future__ import annotations
 
 import json
 import os
-from functools import partial
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from proconsul.client import Client
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -107,32 +104,7 @@ async def test_a_deletion_that_would_break_an_unmanaged_entry_is_refused(desk: D
     await desk.order(protocol("web"))
     await desk.primary.write({"Kind": "service-router", "Name": "web"})
     desk.hold([protocol("db")])
-    assert "The primary's service-router web" in await desk.refused("apply -prune")
-
-
-async def test_prune_deletes_only_what_the_directory_has_exported_or_written(desk: Desk) -> None:
-    for entry in (protocol("exported"), protocol("added") | {"Meta": MANAGED_BY}):
-        await desk.primary.write(entry)
-    await desk.run("export -all")
-    await desk.primary.write(protocol("by-hand"))
-    await desk.order(protocol("theirs"), flags="-owner=other -prune=false")
-    await desk.order(protocol("written"), flags="-prune=false")
-    desk.hold([protocol("kept")])
-    assert "only -prune deletes them" in (await desk.run("apply")).output
-    assert len(names(desk)) == 6
-    assert "service-defaults by-hand" in (await desk.run("apply -prune")).output
-    assert names(desk) == {"added", "by-hand", "theirs", "kept"}
-    await desk.primary.write(protocol("exported"))
-    await desk.run("apply -prune")
-    assert "exported" in names(desk)
-
-
-async def test_an_equal_entry_is_adopted_so_that_prune_finds_it_later(desk: Desk) -> None:
-    await desk.primary.write(protocol("web"))
-    desk.hold([protocol("web")])
-    await desk.run("diff")
-    assert await desk.order(protocol("web")) == ["Adopt the service-defaults web"]
-    assert (await desk.order(protocol("db")))[-1] == "Delete the service-defaults web"
+    assert "Without the service-defaults web: " in await desk.refused("apply -prune")
 
 
 async def test_an_empty_or_unreadable_directory_deletes_nothing_unasked(desk: Desk) -> None:
@@ -156,94 +128,6 @@ async def test_a_pipe_is_refused_and_a_byte_order_mark_is_not(desk: Desk) -> Non
     assert "pipe.json" in await desk.refused("apply")
 
 
-@pytest.mark.parametrize(
-    ("folder", "kept", "is_asked"),
-    [("other", "new", True), ("policy/team", "web", True), ("copy", "web", False)],
-)
-async def test_prune_in_a_wrong_directory_needs_a_confirmation(
-    desk: Desk, tmp_path: Path, folder: str, kept: str, is_asked: bool
-) -> None:
-    await desk.order(protocol("web"), protocol("db"))
-    desk.root = tmp_path / folder
-    desk.root.mkdir()
-    desk.hold([protocol(kept)])
-    await desk.run("apply")
-    if is_asked:
-        assert "from the directory policy" in await desk.refused("apply -prune")
-    await desk.run("apply -prune" + " -yes" * is_asked)
-    assert names(desk) == {kept}
-
-
-async def test_another_clone_continues_without_force(desk: Desk, tmp_path: Path) -> None:
-    await desk.order(protocol("web"))
-    desk.root = tmp_path / "clone"
-    desk.root.mkdir()
-    assert await desk.order(protocol("web", "grpc")) == ["Change the service-defaults web"]
-
-
-@pytest.mark.parametrize("has_file", [True, False])
-@pytest.mark.parametrize("is_exported", [True, False])
-async def test_an_intention_that_was_added_by_hand_is_not_undone_without_force(
-    desk: Desk, has_file: bool, is_exported: bool
-) -> None:
-    entry = {
-        "Kind": "service-intentions",
-        "Name": "db",
-        "Sources": [{"Name": "*", "Action": "allow"}],
-    }
-    if is_exported:
-        await desk.call(lambda api: api.intention.create(body=_row("*", "allow")))
-        await desk.run("export")
-        assert (await desk.run("apply -prune")).output == "==> Nothing to change\n"
-    else:
-        await desk.order(entry)
-    await desk.call(lambda api: api.intention.create(body=_row("thief", "deny")))
-    desk.hold([protocol("web"), *[entry] * has_file])
-    assert "db has changed since it was exported or applied" in await desk.refused("apply -prune")
-    assert "needs -force" in (await desk.run("diff -prune", 1)).output
-    output = (await desk.run("apply -prune -force")).output
-    assert ("intention disconnect '*' db" in output) != has_file
-    assert "thief" not in str(desk.primary.state())
-
-
-def _row(source: str, action: str) -> Json:
-    return {"SourceName": source, "DestinationName": "db", "SourceType": "consul", "Action": action}
-
-
-@pytest.mark.parametrize("meta", [{}, MANAGED_BY, MARK, {"proconsul-applied": "other 0"}])
-async def test_an_entry_of_somebody_else_is_replaced_only_by_force(desk: Desk, meta: Json) -> None:
-    await desk.primary.write(protocol("web") | {"Meta": meta})
-    desk.hold([protocol("web", "grpc")])
-    assert "add -force" in await desk.refused("apply")
-    await desk.run("apply -force")
-    assert await desk.order(protocol("web")) == ["Change the service-defaults web"]
-
-
-@pytest.mark.parametrize("written", ["b", "c"])
-async def test_a_change_between_two_writes_stops_the_command(desk: Desk, written: str) -> None:
-    await desk.order(protocol("b"))
-    desk.hold([protocol(name, "grpc") for name in "abc"])
-    other = from_map(protocol(written, "http2"))
-    desk.primary.after_write = lambda: commit(desk, other)
-    assert (
-        f"service-defaults {written} was changed meanwhile" in (await desk.run("apply", 1)).output
-    )
-    assert desk.primary.state()["service-defaults", written]["Protocol"] == "http2"
-
-
-async def test_a_wildcard_is_not_written_if_the_denial_before_it_has_vanished(desk: Desk) -> None:
-    denial = {
-        "Kind": "service-intentions",
-        "Name": "db",
-        "Sources": [{"Name": "a", "Action": "deny"}],
-    }
-    desk.hold([denial, denial | {"Name": "*", "Sources": [{"Name": "a", "Action": "allow"}]}])
-    other = from_map(denial | {"Sources": [{"Name": "b", "Action": "deny"}]}).normalize()
-    desk.primary.after_write = lambda: commit(desk, other)
-    assert "was changed meanwhile" in (await desk.run("apply", 1)).output
-    assert names(desk) == {"db"}
-
-
 async def test_what_servers_and_other_commands_note_is_no_change(
     desk: Desk, certificate: Json
 ) -> None:
@@ -261,16 +145,13 @@ async def test_what_servers_and_other_commands_note_is_no_change(
     )
     assert set(files(desk)) == {
         "acme-certificate/a.json",
-        "mesh/mesh.json",
         "api-gateway/edge.json",
     }
     assert "disconnect" not in str(files(desk))
     progress = from_map(ORDER | {"Issuance": {"Thumbprint": "x"}}).issuance
     desk.hold([{"Kind": "mesh", "ValidateClusters": True}, ORDER | {"Email": "a@b.test"}])
-    desk.primary.after_write = lambda: (
-        "Email" in desk.primary.state()["acme-certificate", "a"]
-        or commit(desk, replace(order, issuance=progress))
-    )
+    renewals = [replace(order, issuance=progress)]
+    desk.primary.before_write = lambda: renewals and commit(desk, renewals.pop())
     await desk.run("apply")
     state = desk.primary.state()
     assert "proconsul-disconnect-1" in state["mesh", "mesh"]["Meta"]
@@ -298,13 +179,13 @@ async def test_secret_keys_are_exported_only_on_request_and_never_lost(
     assert "hidden" not in str(desk.primary.state())
     original = desk.primary
     desk.primary = PrimaryInMemory()
-    assert (await desk.refused("apply")).count("in place of a key") == 3
+    assert "in place of a key" in await desk.refused("apply -force")
     desk.primary = original
     await desk.run("export -private-keys")
     assert all(secret in str(files(desk)) for secret in secrets)
     assert {path.stat().st_mode & 0o777 for path in desk.root.glob("*/*")} == {0o600}
     desk.primary = PrimaryInMemory()
-    await desk.run("apply")
+    await desk.run("apply -force")
 
 
 async def test_a_secret_that_alone_differs_is_lost_on_neither_side(desk: Desk) -> None:
@@ -319,6 +200,8 @@ async def test_a_secret_that_alone_differs_is_lost_on_neither_side(desk: Desk) -
     assert "login.json" in await desk.refused("export")
     await desk.run("apply -force")
     assert await desk.order(new) == ["Change the jwt-provider login"]
+    await desk.primary.write(old)
+    assert "has changed since" in await desk.refused("apply")
 
 
 async def test_an_export_with_keys_replaces_a_file_in_hcl(desk: Desk, certificate: Json) -> None:
@@ -363,30 +246,3 @@ async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: 
     assert files(desk)["team/same.hcl"] == commented
     assert len(files(desk)) == 3
     await desk.run("diff -prune")
-
-
-@pytest.mark.parametrize("is_pruned", [False, True])
-@pytest.mark.parametrize("deleted", ["older", "newer"])
-async def test_an_intention_that_is_deleted_just_before_the_write_stops_the_command(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch, deleted: str, is_pruned: bool
-) -> None:
-    for source in ("older", "newer"):
-        await desk.call(partial(_allow, source))
-    await desk.run("export")
-    sources = [{"Name": name, "Action": "allow"} for name in ("older", "newer", "third")]
-    entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources}
-    desk.hold([] if is_pruned else [entry])
-    send = desk.primary.send
-
-    async def send_after_a_deletion(method: str, target: str, body: object) -> object:
-        if method != "GET":
-            await send("DELETE", f"/v1/connect/intentions/exact?source={deleted}&destination=db")
-        return await send(method, target, body)
-
-    monkeypatch.setattr(desk.primary, "send", send_after_a_deletion)
-    assert "was changed meanwhile" in (await desk.run("apply -prune -yes", 1)).output
-    assert len(desk.primary.state()["service-intentions", "db"]["Sources"]) == 1
-
-
-def _allow(source: str, api: Client) -> None:
-    api.intention.create(body=_row(source, "allow"))

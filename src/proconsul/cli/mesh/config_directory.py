@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -26,22 +25,31 @@ from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
-    from proconsul.gitops.changes import PlannedChange, Versions
+    from proconsul.cli.mesh.protocols import ProtocolChanges
+    from proconsul.gitops.changes import Comparison, PlannedChange
     from proconsul.gitops.directory import EntryDirectory
-    from proconsul.gitops.planner import ApplyPlan
-    from proconsul.gitops.primary import PrimaryEntries
+    from proconsul.gitops.ownership import Ownership
+    from proconsul.gitops.primary import PrimaryState
 
 _COMMON = (
-    string_flag(
-        "owner",
-        "The name under which entries are managed. Each directory needs its own.",
-        "default",
-    ),
+    string_flag("owner", "The ID of a directory that has none in its file .directory."),
     JSON_FLAG,
     *CLIENT_FLAGS,
 )
-_PRUNE = bool_flag("prune", "Delete the entries that the directory manages, but no longer has.")
+_PRUNE = bool_flag("prune", "Delete the entries that belong to the directory, but have no file.")
 _USAGE = "[options] DIRECTORY"
+_ATTEMPTS = 3
+"""A new status of a gateway raises the index of its entry. That fails a transaction, but is no conflict."""
+_NO_RECORDS = "This agent, its servers or the primary's keep no records of directories"
+
+
+class _Sides(NamedTuple):
+    """The three things that the commands compare, and the client for the primary."""
+
+    client: Client
+    directory: EntryDirectory
+    state: PrimaryState
+    ownership: Ownership
 
 
 @command(
@@ -57,12 +65,13 @@ def export(parsed: Parsed) -> None:
 
     $ proconsul config export policy
     """
-    from proconsul.gitops.directory import export as export_to
+    from proconsul.gitops.export import export as export_to
 
-    directory, _, stored = _read(parsed, creates=True)
+    _, directory, state, ownership = _read(parsed, creates=True)
     result = export_to(
         directory,
-        stored,
+        state,
+        ownership,
         takes_all=parsed["all"],
         with_keys=parsed["private-keys"],
         forces=parsed["force"],
@@ -71,7 +80,9 @@ def export(parsed: Parsed) -> None:
         for path in paths:
             out(f"==> {verb} {path}")
     for manager, titles in result.left_out.items():
-        out(f"==> Left out, as managed by {manager}: {some_names(titles)}")
+        out(printable(f"==> Left out, as managed by {manager}: {some_names(titles)}"))
+    if state.filtered_kinds:
+        err("Note: The token may not read all entries, so only those of the directory were updated")
     document = {
         "Written": list(map(str, result.written)),
         "Removed": list(map(str, result.removed)),
@@ -82,88 +93,118 @@ def export(parsed: Parsed) -> None:
 
 @command(_PRUNE, *_COMMON, usage=_USAGE, failed=2)
 def diff(parsed: Parsed) -> int:
-    """Shows what `config apply` would change, in the order of its writes. The exit
-    status is 0 if the primary equals the directory, 1 if it differs, and 2 after
-    an error, such as an invalid entry.
+    """Shows what `config apply` would change, and what somebody else has changed.
+    The exit status is 0 if there is nothing to show, 1 if there is, and 2 after an
+    error, such as an invalid entry.
 
     $ proconsul config diff -prune policy
     """
-    directory, primary, stored = _read(parsed)
-    changes = _compare(parsed, directory, stored, forces=False)
-    plan = _plan(directory, primary, stored, changes)
-    for change in plan.changes:
+    from proconsul.cli.mesh.protocols import describe
+    from proconsul.gitops.changes import PlannedChange
+    from proconsul.gitops.planner import validate
+
+    sides = _read(parsed)
+    if sides.state.records is None:
+        err(f"Warning: {_NO_RECORDS}, so it is unknown who has changed an entry")
+    comparison = _compare(parsed, sides)
+    validate(sides.directory, sides.state, comparison.changes)
+    shown = _shown(comparison)
+    for change in shown:
         _announce(change)
         if change.conflict:
-            out(f"It {change.conflict}, so this needs -force.")
+            out(printable(f"It {change.conflict}, so this needs -force."))
         for line in change.difference():
             out(line)
-    count = sum(change.verb != "adopt" for change in plan.changes)
+    drift = comparison.unowned if sides.directory.manifest.complete else []
+    for version in drift:
+        out(printable(f"==> The {version.title} belongs to no directory. Export it, or delete it"))
+        for line in PlannedChange(*version.key, None, version, None).difference():
+            out(line)
+    for line in describe(_protocol_changes(sides, comparison)):
+        err(line)
+    count = len(shown) + len(drift)
     summary = f"==> Entries that differ: {count}" if count else "==> No differences"
-    out_result(parsed, _document(plan), summary)
+    if comparison.unpruned:
+        summary += f", apart from {len(comparison.unpruned)} that only -prune deletes"
+    out_result(parsed, _document(sides, comparison), summary)
     return 1 if count else 0
 
 
 @command(
     _PRUNE,
     bool_flag(
-        "yes", "With -prune, accept a directory that is empty, or seems to be the wrong one."
+        "yes",
+        "Alter the protocols of services that have chosen none. With -prune, accept a directory"
+        " that is empty, or may be a copy of another one.",
     ),
-    bool_flag("force", "Also replace or delete entries that were written in another way."),
+    bool_flag("force", "Also undo what somebody else has changed, and take over their entries."),
     *_COMMON,
     usage=_USAGE,
 )
 def apply(parsed: Parsed) -> None:
     """Writes the config entries of all HCL and JSON files below a directory to the
-    primary. It validates all of them first. No intermediate state allows a call
-    that both the old and the new entries deny. After an interruption, repeat it.
+    primary, in one transaction. It changes nothing if a file is invalid, or if it
+    would undo what somebody else has changed.
 
     $ proconsul config apply -prune policy
     """
-    from proconsul.gitops.planner import apply_plan
-
-    directory, primary, stored = _read(parsed)
-    changes = _compare(parsed, directory, stored, forces=parsed["force"])
-    conflicts = [f"  The {row.subject.title} {row.conflict}" for row in changes if row.conflict]
-    if conflicts and not parsed["force"]:
+    for _ in range(_ATTEMPTS):
+        sides = _read(parsed)
+        if sides.state.records is None:
+            raise CommandError(
+                f"Nothing was changed. {_NO_RECORDS}: upgrade the primary's servers, and run the"
+                " command on an upgraded machine there"
+            )
+        comparison = _compare(parsed, sides)
+        if not comparison.changes or _commit(parsed, sides, comparison):
+            break
+    else:
         raise CommandError(
-            "\n".join(["Nothing was changed, because this would undo other changes:", *conflicts])
-            + "\n`proconsul config diff` shows them. Copy them into the files, or add -force"
+            "Nothing was changed, because others kept changing the entries: try again"
         )
-    plan = _plan(directory, primary, stored, changes)
-    if parsed["prune"] and changes and not parsed["yes"]:
-        _confirm_pruning(directory, stored, len(changes))
-    apply_plan(plan, primary, _announce)
-    _advise(primary.client, plan.changes)
-    summary = f"==> Changes applied: {len(changes)}" if changes else "==> Nothing to change"
-    out_result(parsed, _document(plan), summary)
+    shown = _shown(comparison)
+    for change in shown:
+        _announce(change)
+    _advise(sides.client, shown)
+    if comparison.unowned and sides.directory.manifest.complete:
+        titles = some_names([version.title for version in comparison.unowned])
+        err(printable(f"Warning: These entries belong to no directory, and stay: {titles}"))
+    summary = f"==> Changes applied: {len(shown)}" if shown else "==> Nothing to change"
+    out_result(parsed, _document(sides, comparison), summary)
 
 
-def _read(
-    parsed: Parsed, *, creates: bool = False
-) -> tuple[EntryDirectory, PrimaryEntries, Versions]:
+def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:
+    from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, DirectoryRecords
     from proconsul.gitops.directory import load
-    from proconsul.gitops.primary import PrimaryEntries
+    from proconsul.gitops.ownership import Ownership
+    from proconsul.gitops.primary import read_state, require_readable
 
     if len(parsed.args) != 1 or not parsed.args[0]:
         raise CommandError("Name exactly one directory")
-    if not re.fullmatch(r"[\w.-]{1,64}", parsed["owner"]):
+    if "owner" in parsed.given and not DIRECTORY_ID.fullmatch(parsed["owner"]):
         raise CommandError("-owner must have 1 to 64 letters, digits, dots, dashes or underscores")
     root = Path(parsed.args[0])
-    primary = PrimaryEntries(_in_primary(connect(parsed)))
-    stored = primary.read_all()
+    client = _in_primary(connect(parsed))
+    state = read_state(client)
     if creates:
         with file_errors("Cannot create the directory", str(root)):
             root.mkdir(parents=True, exist_ok=True)
-    directory = load(root, parsed["owner"], is_default_owner="owner" not in parsed.given)
+    directory = load(root, parsed["owner"])
     if names := [
-        str(path) for key, path in directory.paths.items() if key[0] in primary.unknown_kinds
+        str(path) for key, path in directory.paths.items() if key[0] in state.unknown_kinds
     ]:
         raise CommandError(
             f"The agent or the primary's servers lack the kind of {some_names(names)}: upgrade them"
         )
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
-    return directory, primary, stored
+    ownership = Ownership.of(directory, state.records or DirectoryRecords(), state.stored)
+    if directory.manifest.complete:
+        state.require_all(f"but {root} is a complete export")
+    if ownership.record.is_filtered:
+        raise CommandError(f"The token may not read all entries that belong to {root}: use another")
+    require_readable(client, state, directory.versions)
+    return _Sides(client, directory, state, ownership)
 
 
 def _in_primary(client: Client) -> Client:
@@ -174,59 +215,125 @@ def _in_primary(client: Client) -> Client:
         return in_primary(client)
 
 
-def _compare(
-    parsed: Parsed, directory: EntryDirectory, stored: Versions, *, forces: bool
-) -> list[PlannedChange]:
-    """Returns the changes, and mentions the entries without a file that stay."""
+def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
+    """Returns the comparison, and mentions the entries without a file that stay."""
     from proconsul.gitops.changes import compare
 
-    ownership = directory.ownership
     prunes = parsed["prune"]
-    absent = [row for key, row in stored.items() if key not in directory.versions]
-    staying = [
-        row.title
-        for row in absent
-        if not ownership.other_manager(row) and ownership.manages(row) != prunes
+    directory = sides.directory
+    comparison = compare(directory.versions, sides.state.stored, sides.ownership, prunes=prunes)
+    notes = {"only -prune deletes them": comparison.unpruned}
+    if prunes and not directory.manifest.complete:
+        notes["do not belong to the directory"] = comparison.unowned
+    for reason, versions in notes.items():
+        if titles := some_names([version.title for version in versions]):
+            err(printable(f"Note: These entries have no file, and {reason}: {titles}"))
+    return comparison
+
+
+def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
+    """Returns False if somebody else has changed one of the entries since they were read."""
+    from proconsul.gitops.planner import commit, validate
+
+    changes = comparison.changes
+    conflicts = [
+        printable(f"  The {row.title} {row.conflict}") for row in changes.values() if row.conflict
     ]
-    if staying:
-        reason = "the directory does not manage them" if prunes else "only -prune deletes them"
-        err(f"Note: These entries have no file, and {reason}: {some_names(staying)}")
-    return list(compare(directory.versions, stored, ownership, prunes=prunes, forces=forces))
-
-
-def _plan(
-    directory: EntryDirectory,
-    primary: PrimaryEntries,
-    stored: Versions,
-    changes: list[PlannedChange],
-) -> ApplyPlan:
-    from proconsul.gitops.planner import make_plan
-
-    plan = make_plan(directory, stored, changes, primary.default_policies())
-    for calls in plan.order.outages:
-        err(f"Warning: Some calls {calls} will fail between two of the writes")
-    return plan
-
-
-def _confirm_pruning(directory: EntryDirectory, stored: Versions, count: int) -> None:
-    root = directory.root
-    if not directory.versions:
-        effect = f"{root} has no entries, so -prune would delete all {count} that it manages"
-    elif other := directory.ownership.other_folder(directory.versions, stored):
-        effect = (
-            f"-prune would delete entries from the directory {printable(other)}, because {root} has"
-            " no -owner of its own"
+    if conflicts and not parsed["force"]:
+        raise CommandError(
+            "\n".join(["Nothing was changed, because this would undo other changes:", *conflicts])
+            + "\n`proconsul config diff` shows them. Copy them into the files, or add -force"
         )
-    else:
+    validate(sides.directory, sides.state, changes)
+    if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
+        changes = _with_new_origin(sides, comparison)
+    _confirm_protocols(parsed, _protocol_changes(sides, comparison))
+    _keep_id(parsed, sides.directory)
+    result = commit(sides.client, sides.ownership, changes)
+    for warning in result.warnings:
+        err(f"Warning: {printable(warning)}")
+    return result.applied
+
+
+def _confirm(parsed: Parsed, effect: str, remedy: str) -> None:
+    if not (parsed["yes"] or confirms(f"{effect}.\nContinue?")):
+        raise CommandError(f"Nothing was changed. {effect}.\n{remedy}")
+
+
+def _confirm_pruning(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
+    """Returns True if the user has confirmed that this is the directory that was applied from elsewhere."""
+    from proconsul.gitops.directory import MANIFEST
+
+    root = sides.directory.root
+    ownership = sides.ownership
+    pruned = {
+        key: row.title
+        for key, row in comparison.changes.items()
+        if row.changes_entry and key not in sides.directory.versions
+    }
+    if foreign := [key for key in pruned if ownership.seen[key].origin != ownership.origin]:
+        effect = (
+            f"-prune would delete the {some_names([pruned[key] for key in foreign])}, which came from"
+            f" {ownership.seen[foreign[0]].origin}, but this is {ownership.origin}"
+        )
+        remedy = (
+            "If it is the same directory, add -yes. If it is a copy for other entries, delete"
+            f" {root / MANIFEST}"
+        )
+        _confirm(parsed, printable(effect), remedy)
+    elif pruned and not sides.directory.versions:
+        effect = f"{root} has no entries, so -prune would delete all {len(pruned)} that it had"
+        _confirm(parsed, effect, "If you want that, add -yes")
+    return bool(foreign)
+
+
+def _with_new_origin(sides: _Sides, comparison: Comparison) -> dict[Any, PlannedChange]:
+    from proconsul.gitops.changes import compare
+
+    moved = sides.ownership.moved_here()
+    return compare(sides.directory.versions, sides.state.stored, moved, prunes=True).changes
+
+
+def _protocol_changes(sides: _Sides, comparison: Comparison) -> ProtocolChanges:
+    from proconsul.cli.mesh.protocols import protocol_changes
+
+    old = sides.state.stored
+    new = old | {key: change.wanted for key, change in comparison.changes.items()}
+    before, after = ({key: row.entry for key, row in side.items() if row} for side in (old, new))
+    return protocol_changes(sides.client, before, after)
+
+
+def _confirm_protocols(parsed: Parsed, changes: ProtocolChanges) -> None:
+    from proconsul.cli.mesh.protocols import describe
+
+    for line in describe(changes):
+        err(line)
+    if changes.inherited:
+        effect = "Services would get a protocol that they have not chosen"
+        _confirm(parsed, effect, "If you want that, add -yes")
+
+
+def _keep_id(parsed: Parsed, directory: EntryDirectory) -> None:
+    """Writes a new ID before the servers learn of it, so that a lost response cannot lose it."""
+    from proconsul.gitops.directory import MANIFEST, write_manifest
+
+    if directory.has_manifest or parsed["owner"]:
         return
-    if not confirms(f"{effect}.\nDelete them?"):
-        raise CommandError(f"{effect}. If you want that, add -yes")
+    try:
+        write_manifest(directory, directory.manifest)
+    except CommandError as error:
+        if not directory.origin.is_in_git:  # There, the next command derives the same ID.
+            raise CommandError(f"Nothing was changed. {error}\nName an ID with -owner") from None
+    else:
+        err(f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file")
 
 
-def _announce(change: PlannedChange, warning: str | None = None) -> None:
-    out(f"==> {change.verb.capitalize()} the {change.subject.title}")
-    if warning:
-        err(f"Warning: {warning}")
+def _shown(comparison: Comparison) -> list[PlannedChange]:
+    return [row for row in comparison.changes.values() if row.changes_entry or row.conflict]
+
+
+def _announce(change: PlannedChange) -> None:
+    out(printable(f"==> {change.verb.capitalize()} the {change.title}"))
 
 
 def _advise(client: Client, changes: list[PlannedChange]) -> None:
@@ -234,27 +341,32 @@ def _advise(client: Client, changes: list[PlannedChange]) -> None:
     pairs = []
     routes = []
     for change in changes:
-        entry = change.subject.entry
-        if entry.KIND == "service-intentions":
+        if change.kind == "service-intentions":
             old, new = (side.public if side else {} for side in (change.stored, change.wanted))
-            pairs += [(source, entry.name) for source in losing_sources(old, new)]
-        elif entry.KIND in ("http-route", "route-policy"):
-            routes.append(entry.name)
+            pairs += [(source, change.name) for source in losing_sources(old, new)]
+        elif change.kind in ("http-route", "route-policy"):
+            routes.append(change.name)
     note_spared_pairs(pairs)
     if routes:
         warn_of_open_paths(client, routes)
 
 
-def _document(plan: ApplyPlan) -> dict[str, Any]:
+def _document(sides: _Sides, comparison: Comparison) -> dict[str, Any]:
     changes = [
         {
             "Action": change.verb,
-            "Kind": change.subject.entry.KIND,
-            "Name": change.subject.entry.name,
+            "Kind": change.kind,
+            "Name": change.name,
             "NeedsForce": bool(change.conflict),
+            "Conflict": change.conflict,
             "Old": change.stored.public if change.stored else None,
             "New": change.wanted.public if change.wanted else None,
         }
-        for change in plan.changes
+        for change in _shown(comparison)
     ]
-    return {"Changes": changes, "Outages": plan.order.outages}
+    drift = comparison.unowned if sides.directory.manifest.complete else []
+    return {
+        "Directory": sides.directory.manifest.id,
+        "Changes": changes,
+        "Drift": [version.public for version in drift],
+    }

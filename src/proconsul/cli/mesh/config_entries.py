@@ -50,6 +50,7 @@ def write(parsed: Parsed) -> None:
             "Must provide exactly one positional argument to specify the config entry to write"
         )
     entry = _decode(load_file(parsed.args[0]))
+    from proconsul.cli.mesh.protocols import changes_by_write
     from proconsul.domain.golang.json import to_json
 
     named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
@@ -58,6 +59,7 @@ def write(parsed: Parsed) -> None:
         client = connect(parsed)
         body = to_json(_view(entry))
         restricted = restricted_sources(client, json.loads(body))
+        warnings = changes_by_write(client, entry.KIND, entry.name, entry)
         try:
             response = client.send(calls.config.put(body, cas=cas))
             is_written = response.result()
@@ -68,6 +70,8 @@ def write(parsed: Parsed) -> None:
     out(f"Config entry written: {named}")
     if warning := response.headers.get("x-proconsul-warning"):
         err(f"Warning: {printable(warning)}")
+    for line in warnings:
+        err(line)
     note_spared(restricted, entry.name)
     if entry.kind in ("http-route", "route-policy"):
         warn_of_open_paths(client, [entry.name])
@@ -199,6 +203,8 @@ def delete(parsed: Parsed) -> None:
 
     $ proconsul config delete -kind service-defaults -name web
     """
+    from proconsul.cli.mesh.protocols import changes_by_write
+
     if not parsed["filename"]:
         kind, name = _named(parsed)
     elif parsed["kind"] or parsed["name"]:
@@ -212,6 +218,7 @@ def delete(parsed: Parsed) -> None:
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
         client = connect(parsed)
         restricted = restricted_sources(client, {"Kind": kind, "Name": name})
+        warnings = changes_by_write(client, kind, name, None)
         is_deleted = True
         if parsed["cas"]:
             is_deleted = client.config.delete_with_cas(kind, name, parsed["modify-index"])
@@ -220,4 +227,6 @@ def delete(parsed: Parsed) -> None:
     if not is_deleted:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
+    for line in warnings:
+        err(line)
     note_spared(restricted, name)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from proconsul.client.call import (
@@ -13,6 +13,7 @@ from proconsul.client.call import (
     ClientT,
     flag,
     json_body,
+    object_body,
     operation,
 )
 from proconsul.client.model import Model
@@ -120,3 +121,49 @@ class ConfigOperations(ApiGroup[ClientT]):
         Permissions: service:write on the service.
         """
         return ApiCall("DELETE", f"/v1/config/{kind}/{name}", query={"cas": cas}, returns="bool")
+
+    @operation
+    def directories(self, *, dc: str | None = None) -> ApiCall[models.DirectoryRecords]:
+        """Lists what each directory has applied.
+
+        The read is always consistent.
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/config/directories",
+            query={"dc": dc or None},
+            returns="DirectoryRecords",
+        )
+
+    @operation
+    def transact(
+        self,
+        *,
+        directory: str | None = None,
+        revision: str | None = None,
+        changes: Sequence[models.DirectoryChange] | None = None,
+        body: models.DirectoryTransaction | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.DirectoryTransactionResult]:
+        """Changes several config entries atomically.
+
+        `config apply` uses it, and records what the directory has applied. Only the final state has
+        to be valid. The body may have 8 MiB.
+
+        Permissions: service:write on the service.
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/internal/config/transaction",
+            body=object_body(
+                body, {"Directory": directory, "Revision": revision, "Changes": changes}
+            ),
+            returns="DirectoryTransactionResult",
+        )
+
+    @operation
+    def protocols(self) -> ApiCall[models.ProtocolFollowers]:
+        """Lists the services of all datacenters whose protocol follows the primary's config entries.
+
+        `config write` and `config apply` name those that a change would affect.
+        """
+        return ApiCall("GET", "/v1/internal/config/protocols", returns="ProtocolFollowers")

@@ -105,6 +105,16 @@ class BoundAPIGatewayListener(Model):
     certificates: list[models.ResourceReference] = json_field("Certificates")
 
 
+class Claim(Model):
+    """An object of `config.directories` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    digest: str = json_field("Digest")
+    origin: str = json_field("Origin")
+    datacenter: str = json_field("Datacenter")
+
+
 class CookieConfig(Model):
     """An object of `config.put` and other operations."""
 
@@ -118,6 +128,49 @@ class DestinationConfig(Model):
 
     addresses: list[str] = json_field("Addresses")
     port: int = json_field("Port")
+
+
+class DirectoryChange(Model):
+    """An object of `config.transact`."""
+
+    op: str = json_field("Op")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    index: int = json_field("Index")
+    owner: str = json_field("Owner")
+    entry: dict[str, Any] = json_field("Entry")
+    claim: models.Claim | None = json_field("Claim")
+
+
+class DirectoryRecord(Model):
+    """An object of `config.directories`."""
+
+    id: str = json_field("ID")
+    revision: str = json_field("Revision")
+    claims: list[models.Claim] = json_field("Claims")
+    is_filtered: bool = json_field("IsFiltered")
+
+
+class DirectoryRecords(Model):
+    """An object of `config.directories`."""
+
+    datacenter: str = json_field("Datacenter")
+    directories: list[models.DirectoryRecord] = json_field("Directories")
+
+
+class DirectoryTransaction(Model):
+    """An object of `config.transact`."""
+
+    directory: str = json_field("Directory")
+    revision: str = json_field("Revision")
+    changes: list[models.DirectoryChange] = json_field("Changes")
+
+
+class DirectoryTransactionResult(Model):
+    """An object of `config.transact`."""
+
+    applied: bool = json_field("Applied")
+    warnings: list[str] = json_field("Warnings")
 
 
 class EmptyObject(Model):
@@ -537,6 +590,21 @@ class PeeringMeshConfig(Model):
     """An object of `config.put` and other operations."""
 
     peer_through_mesh_gateways: bool = json_field("PeerThroughMeshGateways")
+
+
+class ProtocolFollower(Model):
+    """An object of `config.protocols`."""
+
+    name: str = json_field("Name")
+    datacenter: str = json_field("Datacenter")
+    branch_protocol: str = json_field("BranchProtocol")
+
+
+class ProtocolFollowers(Model):
+    """An object of `config.protocols`."""
+
+    services: list[models.ProtocolFollower] = json_field("Services")
+    unknown: list[str] = json_field("Unknown")
 
 
 class ProxyConfigEntry(Model):

@@ -40,6 +40,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceSplitterConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, open_request
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.domain.mesh.config_entries.upstream_config import PassiveHealthCheck
 from proconsul.domain.mesh.intentions.types import IntentionMutation, IntentionRequest
 from proconsul.domain.mesh.virtual_ips import ServiceVirtualIP
@@ -89,12 +90,16 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
     MessageType.KEY_COPY: KeyCopyRequest,
+    MessageType.ENTRY_TRANSACTION: EntryTransaction,
 }
 COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
     MessageType.UPDATE_VIRTUAL_IP: Requirement("manual virtual IPs", Capability.VIRTUAL_IPS),
     MessageType.FEATURE_GATES: Requirement("feature gates", Capability.FEATURE_GATES),
     MessageType.KEY_COPY: Requirement("shared keys", Capability.SHARED_KEYS),
+    MessageType.ENTRY_TRANSACTION: Requirement(
+        "the transaction of `config apply`", Capability.CONFIG_TRANSACTIONS
+    ),
     **dict.fromkeys(PEERING_COMMANDS, Requirement("peerings", Capability.PEERING)),
 }
 """The commands that a leader proposes only if all servers have a capability."""
@@ -119,19 +124,35 @@ def check_command(type_: MessageType, body: bytes, peer: str = "") -> None:
         op, kind, body = open_request(body)
         request: Any = decode(body, ENTRY_TYPES.get(kind, ConfigEntry))
         if op not in (DELETE, DELETE_CAS):
-            _refuse_nul(request.name, *(name for _, name in request.linked_names()))
+            _check_names(request)
             if request.kind != kind:
                 raise WireError(f"Kind must be {kind}")
     else:
         request = decode_command(type_, body)
     if request_type is KeyCopyRequest and not request.sequence < request.count <= CHUNKS_MAX:
         raise WireError(f"the shared keys need over {CHUNKS_MAX} entries: share fewer of them")
+    if request_type is EntryTransaction:
+        request = _checked_entries(request)
     if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
         return  # Most writes end here, since the value is their only untyped field.
     for struct in request if isinstance(request, list) else (request,):
         check_loose_fields(struct)
         _check_for_consul(struct)
         _check_peer(struct, peer)
+
+
+def _checked_entries(request: EntryTransaction) -> list[ConfigEntry]:
+    """Returns the entries that a transaction writes. Raises `WireError` if it is malformed."""
+    for problem in request.problems():
+        raise WireError(problem)
+    entries = [change.entry for change in request.changes if change.entry is not None]
+    for entry in entries:
+        _check_names(entry)
+    return entries
+
+
+def _check_names(entry: ConfigEntry) -> None:
+    _refuse_nul(entry.name, *(name for _, name in entry.linked_names()))
 
 
 def adapt_command(request: Any, rules: RuleSet, servers: Callable[[], ServerSet]) -> Any:

@@ -74,6 +74,8 @@ class MessageType(IntEnum):
     """A compare-and-set of `SYSTEM_METADATA`, which only older logs contain."""
     KEY_COPY = 122
     """Our own (`domain.kv.sharing`), in the log only. It always has a guard."""
+    ENTRY_TRANSACTION = 123
+    """Our own (`domain.mesh.config_entries.transaction`), in the log only. It always has a guard."""
 
 
 PEERING_COMMANDS = range(MessageType.PEERING_WRITE, MessageType.PEERING_SECRETS_WRITE + 1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
@@ -9,7 +11,7 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.golang.parse import parse_json, with_floats
-from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map, make
@@ -19,8 +21,10 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.domain.mesh.config_entries.transaction import EntryChange, EntryTransaction
 from proconsul.domain.mesh.requests import entry_query
-from proconsul.interfaces.http.api import HandlerResult, HttpApi
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
 from proconsul.interfaces.http.errors import (
     HttpError,
     bad_request,
@@ -29,15 +33,20 @@ from proconsul.interfaces.http.errors import (
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.mesh import DirectoryTransaction, DirectoryTransactionResult
 from proconsul.interfaces.http.unsupported import empty_list
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.util import unsupported
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+
+TRANSACTION_BYTES_MAX = 8 << 20
+"""The limit for the JSON. It equals that of a command in the log."""
 
 
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
@@ -54,14 +63,66 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
     """Returns a header line if the entry does not apply fully in a branch."""
-    if not (api.config.agent_ca.enabled and may_need_warning(entry)):
-        return b""
-    try:
-        known = await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())
-    except (ProconsulError, TimeoutError):  # The write itself has succeeded.
-        return b""
-    warning = write_warning(entry, known.roles.branches)
+    warning = write_warning(entry, await _branches(api)) if may_need_warning(entry) else None
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
+
+
+async def _branches(api: HttpApi) -> Collection[str]:
+    """Returns no names after an error, because the write that needs them has succeeded."""
+    if not api.config.agent_ca.enabled:
+        return ()
+    try:
+        return (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles.branches
+    except (ProconsulError, TimeoutError):
+        return ()
+
+
+async def directories(api: HttpApi, req: ApiRequest) -> Response:
+    """Lists what each directory has applied."""
+    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    records = await api.agent.rpc(methods.CONFIG_ENTRY_DIRECTORIES, request)
+    return api.json(req, await compute(json_view, records))
+
+
+async def transact(api: HttpApi, req: ApiRequest) -> Response:
+    """Changes several config entries and the record of a directory atomically."""
+    if (size := len(req.request.body)) > TRANSACTION_BYTES_MAX:
+        return too_large(size, TRANSACTION_BYTES_MAX)
+    with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
+        request = await api.decode(_transaction, req.request.body)
+    request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
+    is_applied = await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request)
+    warnings = await compute(_warnings, request, await _branches(api)) if is_applied else []
+    return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
+
+
+def _transaction(body: bytes) -> EntryTransaction:
+    given, unused = weak_decode(parse_json(body), DirectoryTransaction)
+    for key in unused:
+        raise ConfigEntryError(f"invalid key {go_quote(key)}")
+    changes = (
+        EntryChange(
+            op=row.op,
+            kind=row.kind,
+            name=row.name,
+            modify_index=row.index,
+            owner=row.owner,
+            entry=None if row.entry is None else from_map(with_floats(row.entry)).normalize(),
+            claim=row.claim,
+        )
+        for row in given.changes or ()
+    )
+    request = EntryTransaction(
+        directory=given.directory, revision=given.revision, changes=tuple(changes)
+    )
+    for problem in request.problems():
+        raise ConfigEntryError(problem)
+    return request
+
+
+def _warnings(request: EntryTransaction, branches: Collection[str]) -> list[str]:
+    found = ((row, write_warning(row.entry, branches)) for row in request.changes if row.entry)
+    return [f"{row.title}: {warning}" for row, warning in found if warning]
 
 
 def _entry(body: bytes) -> c.ConfigEntry:

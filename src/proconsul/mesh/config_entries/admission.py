@@ -9,10 +9,12 @@ for every spelling of a name that is in use.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Set
 
 from proconsul.acl.filtering import require
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.gateway_policy import (
@@ -27,13 +29,18 @@ from proconsul.domain.mesh.discovery_chain.graph import (
 )
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.acme import require_one_account
+from proconsul.mesh.config_entries.denials import write_denied
+from proconsul.mesh.config_entries.extensions import authorize_extensions
 from proconsul.mesh.config_entries.intentions import require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import check_prefix
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
+from proconsul.state.tables import entry_key
+from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.nesting import VALUE_BYTES
@@ -48,6 +55,38 @@ Thousands of small entries may each lead to the same large chain."""
 # A listener for `*` has a row for each service. A small catalog counts as `SERVICES_MIN`, as it may grow.
 WILDCARD_ROWS_MAX = 100_000
 SERVICES_MIN = 1000
+
+
+def require_write(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) -> None:
+    """Raises `PermissionDeniedError` unless the caller may write the entry, and the one that it replaces.
+
+    To check a deletion, pass an empty entry.
+    """
+    stored = store.config_entries.find(entry.kind, entry.name)
+    if not entry.can_write(authorizer):
+        raise write_denied(entry, authorizer)
+    require(stored is None or stored.can_write(authorizer))
+    approved = stored.raw_envoy_settings() if stored else ()
+    authorize_raw_settings(authorizer, entry.raw_envoy_settings(), approved)
+    authorize_extensions(store, entry, authorizer)
+
+
+def require_spellings(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) -> None:
+    """Requires the permissions for the services of an entry, as the catalog and other entries spell them."""
+    is_default = (entry.kind, entry.name) == (c.SERVICE_FAILOVER, c.WILDCARD)
+    if authorizer.is_unrestricted() or is_default or entry.kind not in OF_SERVICES:
+        return
+    require(authorizer.service_write(store.catalog.spelled(entry.name)))
+    require_for_entries(store, entry.name, authorizer.service_write)
+    for other in entry.related_services() - {entry.name}:
+        require_for_entries(store, other, authorizer.service_read)
+
+
+def require_known_fields(entry: c.ConfigEntry, dropped: Iterable[str] = ()) -> None:
+    """Raises `RequestError` if the entry asks for a feature that we lack, or had the fields `dropped`."""
+    for path in (*dropped, *unsupported_fields_in(entry)):
+        reason = unsupported.explain_path(path) or "remove it"
+        raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
@@ -72,8 +111,9 @@ def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
 
 
 def check_among_others(store: Store, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if other entries forbid this one. `config apply` orders its writes by it, too."""
-    refuse(permissive_problem(store.tables, entry))
+    """Raises `RequestError` if other entries forbid this one."""
+    stored = store.tables.config_entries.get(entry_key(entry.KIND, entry.name))
+    refuse(permissive_problem(store.tables, entry, stored))
     require_one_account(store, entry)
     if isinstance(entry, c.SharedKeysConfigEntry):
         check_prefix(entry, store.config_entries.all_of_type(c.SharedKeysConfigEntry).value)
@@ -107,9 +147,18 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
             return None if deleted else entry
         return store.config_entries.find(kind, name)
 
-    entries = ChainEntries.of(lookup)
     compiled, _ = affected_chains(store.tables, entry.kind, entry.name, None)
     indirect = set(store.config_entries.leading_to(entry.name)) - compiled
+    yield from check_costs(ChainEntries.of(lookup), compiled, indirect, go_quote(entry.name))
+
+
+def check_costs(
+    entries: ChainEntries, compiled: Set[str], indirect: Set[str], change: str
+) -> Steps[None]:
+    """Raises `ChainTooLargeError` if a chain is too large, or if those that the FSM compiles are together.
+
+    The chains of `indirect` have changed too, but are compiled only for proxies. `change` is for the message.
+    """
     cost = 0
     for service in [*sorted(compiled), *sorted(indirect)]:
         graph = Graph(service, "dc1", entries, cost_max=COST_MAX)
@@ -122,7 +171,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
         cost += graph.cost
         if cost > TOTAL_COST_MAX and service in compiled:
             raise ChainTooLargeError(
-                f"the {len(compiled)} discovery chains that depend on {go_quote(entry.name)} are too large "
+                f"the {len(compiled)} discovery chains that depend on {change} are too large "
                 "together: simplify or delete entries that refer to it"
             )
         yield

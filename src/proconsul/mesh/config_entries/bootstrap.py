@@ -21,7 +21,7 @@ from proconsul.mesh.config_entries.admission import check_among_others
 from proconsul.mesh.config_entries.destinations import has_rows
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
-from proconsul.server.kv.shares import changing_share
+from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError
 from proconsul.state import export_graph
 from proconsul.state.errors import StateError
@@ -67,7 +67,7 @@ async def _commit(context: ServerContext, request: ConfigEntryRequest) -> bool:
     if not isinstance(entry, SharedKeysConfigEntry):
         return await commit_entry(context, request) is True
     try:
-        async with changing_share(context, entry):
+        async with changing_shares(context, [entry]):
             return await commit_entry(context, request) is True
     except (RequestError, StateError) as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)

@@ -74,23 +74,30 @@ def with_kept_ids(
     return given.with_sources(map(identified, given.sources or ()))
 
 
+def require_replaceable(context: ServerContext, destination: str) -> None:
+    """Raises `RequestError` unless one entry can take the place of all intentions of a destination."""
+    is_migrated = context.store.intentions.is_migrated
+    if not (is_migrated or context.raft_servers().has(Capability.LEGACY_INTENTIONS)):
+        raise RequestError("the intentions are being migrated to config entries: try again")
+    rows = context.store.tables.rows_to(destination)
+    name = _whole(context, destination).name
+    if others := {row.destination_name for row in rows} - {name}:
+        raise RequestError(
+            f"{go_quote(name)} also has intentions in another case of letters, and one entry "
+            f"cannot hold both: remove those for {go_quote(min(others))} with `intention delete`"
+        )
+
+
 async def replace_policy(context: ServerContext, request: ConfigEntryRequest) -> None:
     """Writes or deletes an entry unconditionally, in place of all intentions of its destination.
 
     Raises `ProconsulError`. Either the old policy or the new one is then in effect.
     """
     name = request.entry.name
-    intentions = context.store.intentions
-    if not (intentions.is_migrated or context.raft_servers().has(Capability.LEGACY_INTENTIONS)):
-        raise RequestError("the intentions are being migrated to config entries: try again")
+    require_replaceable(context, name)
     rows = context.store.tables.rows_to(name)
     whole = _whole(context, name)
-    if others := {row.destination_name for row in rows} - {whole.name}:
-        raise RequestError(
-            f"{go_quote(whole.name)} also has intentions in another case of letters, and one entry "
-            f"cannot hold both: remove those for {go_quote(min(others))} with `intention delete`"
-        )
-    needs_entry = request.op != c.DELETE or intentions.entry(name) is not None
+    needs_entry = request.op != c.DELETE or context.store.intentions.entry(name) is not None
     if rows and needs_entry and whole.sources:
         await commit_entry(context, ConfigEntryRequest(c.UPSERT, context.datacenter, whole))
     if rows:

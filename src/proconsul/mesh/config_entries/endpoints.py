@@ -10,9 +10,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.acl.filtering import require
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.errors import UnknownKindError
@@ -22,29 +20,28 @@ from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import to_delete
-from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.acme import delete_issued
 from proconsul.mesh.config_entries.admission import (
     OF_CHAINS,
-    OF_SERVICES,
     check_among_others,
     check_chain_sizes,
     check_derived_rows,
     check_ingress_policy,
-    require_for_entries,
+    require_known_fields,
     require_listener_support,
+    require_spellings,
+    require_write,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
-from proconsul.mesh.config_entries.denials import write_denied
 from proconsul.mesh.config_entries.destinations import (
     exclusively,
     has_rows,
     replace_policy,
     with_kept_ids,
 )
+from proconsul.mesh.config_entries.directories import Directories
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.extensions import (
-    authorize_extensions,
     check_extensions,
     may_lose_extensions,
 )
@@ -62,7 +59,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
-from proconsul.server.kv.shares import changing_share
+from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.tables import entry_key
@@ -74,9 +71,9 @@ _COSTLY_TO_VALIDATE = (c.ServiceIntentionsConfigEntry, c.ServiceResolverConfigEn
 class ConfigEntries:
     """Writes the config entries of this datacenter."""
 
-    def __init__(self, context: ServerContext) -> None:
+    def __init__(self, context: ServerContext, changing_chain: FairSemaphore) -> None:
         self._context = context
-        self._changing_chain = FairSemaphore(1)
+        self._changing_chain = changing_chain
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
@@ -86,13 +83,12 @@ class ConfigEntries:
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = self._replacing(replace(request, op=op, entry=entry))
         if isinstance(entry, _COSTLY_TO_VALIDATE):
-            self._require_write(
-                entry, call
-            )  # before the work of parsing patterns, filters and keys
+            # This precedes the work of parsing patterns, filters and keys.
+            require_write(context.store, entry, call.authorizer)
         await validate_entry(entry)
-        self._require_write(entry, call)
+        require_write(context.store, entry, call.authorizer)
         await check_extensions(context, entry)
-        self._require_spellings(entry, call)
+        require_spellings(context.store, entry, call.authorizer)
         check_fit(context.store, entry)
         require_datacenter_support(context, entry)
         require_listener_support(context, entry)
@@ -111,7 +107,8 @@ class ConfigEntries:
                 request = replace(request, entry=with_kept_ids(context, given))
             elif may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
-            self._require_write(entry, call)  # the stored entry may have changed meanwhile
+            # The stored entry may have changed meanwhile.
+            require_write(context.store, entry, call.authorizer)
             check_among_others(context.store, entry)
             return await self._commit(self.refuse_unreadable(request))
 
@@ -151,46 +148,21 @@ class ConfigEntries:
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
         if isinstance(entry, c.SharedKeysConfigEntry):
-            return changing_share(self._context, entry)
+            return changing_shares(self._context, [entry] if entry.prefix else [])
         if entry.kind == c.SERVICE_INTENTIONS:
             return exclusively(self._context, entry.name)
         return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
-
-    def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> None:
-        """Requires the permissions for the services of an entry, as the catalog and other entries spell
-        them."""
-        store = self._context.store
-        authorizer = call.authorizer
-        is_default = (entry.kind, entry.name) == (c.SERVICE_FAILOVER, c.WILDCARD)
-        if authorizer.is_unrestricted() or is_default or entry.kind not in OF_SERVICES:
-            return
-        require(authorizer.service_write(store.catalog.spelled(entry.name)))
-        require_for_entries(store, entry.name, authorizer.service_write)
-        for other in entry.related_services() - {entry.name}:
-            require_for_entries(store, other, authorizer.service_read)
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that a server cannot read. Followers do so too, since that server may lead."""
         if reason := unsupported.KINDS.get(request.entry.KIND):
             raise UnknownKindError(f"{request.entry.KIND} - {reason}")
-        for path in (*request.dropped, *unsupported_fields_in(request.entry)):
-            reason = unsupported.explain_path(path) or "remove it"
-            raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
+        require_known_fields(request.entry, request.dropped)
         context = self._context
         is_for_here = request.datacenter in ("", context.datacenter)
         if is_for_here if ce.is_local_write(request) else context.config.identity.is_primary:
             require_kind(context, request.entry.KIND)
         return request
-
-    def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
-        """Raises unless the caller may write the entry, and the stored one that it replaces."""
-        stored = self._context.store.config_entries.get(entry.kind, entry.name).value
-        if not entry.can_write(call.authorizer):
-            raise write_denied(entry, call.authorizer)
-        require(stored is None or stored.can_write(call.authorizer))
-        approved = stored.raw_envoy_settings() if stored else ()
-        authorize_raw_settings(call.authorizer, entry.raw_envoy_settings(), approved)
-        authorize_extensions(self._context.store, entry, call.authorizer)
 
     async def delete(
         self, request: ce.ConfigEntryRequest, call: Call
@@ -206,13 +178,13 @@ class ConfigEntries:
         request = replace(request, entry=entry)
         if entry.kind in unsupported.KINDS:
             return await self._delete_kept(request, call)
-        self._require_write(entry, call)
+        require_write(context.store, entry, call.authorizer)
         check_fit(context.store, make(entry.kind, entry.name))
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry, deleted=True))
             if request.op == c.DELETE_CAS or may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
-            self._require_write(entry, call)
+            require_write(context.store, entry, call.authorizer)
             if request.op == c.DELETE_CAS:
                 stored = context.store.config_entries.get(entry.kind, entry.name).value
                 if stored is None or stored.modify_index != entry.modify_index:
@@ -239,7 +211,9 @@ class ConfigEntries:
 
 def config_entries(context: ServerContext) -> Subsystem:
     """All of `ConfigEntry` and `DiscoveryChain`. The leader of a secondary copies the primary's entries."""
-    entries = ConfigEntries(context)
+    changing_chain = FairSemaphore(1)
+    entries = ConfigEntries(context, changing_chain)
+    directories = Directories(context, changing_chain)
     reads = ConfigEntryReads(context)
     chains = DiscoveryChain(context)
     copying = replicator(context)
@@ -252,6 +226,8 @@ def config_entries(context: ServerContext) -> Subsystem:
                 prepare=entries.refuse_unreadable,
             ),
             Endpoint(methods.CONFIG_ENTRY_DELETE, Cost.WRITE, entries.delete),
+            Endpoint(methods.CONFIG_ENTRY_TRANSACT, Cost.ROWS, directories.transact),
+            Endpoint(methods.CONFIG_ENTRY_DIRECTORIES, Cost.ROWS, directories.list),
             Endpoint(methods.CONFIG_ENTRY_GET, Cost.POINT, reads.get),
             Endpoint(methods.CONFIG_ENTRY_LIST, Cost.ROWS, reads.list),
             Endpoint(methods.CONFIG_ENTRY_LIST_ALL, Cost.ROWS, reads.list_all),

@@ -58,11 +58,16 @@ def check_guarded_protocol(store: Store, entry: c.ConfigEntry) -> None:
 
 async def check_extensions(context: ServerContext, entry: c.ConfigEntry) -> None:
     """Raises `InvalidEntryError` or `RequestError` if the extensions of a valid entry could not work."""
+    check_guarded_protocol(context.store, entry)
+    await check_extension_support(context, entry)
+
+
+async def check_extension_support(context: ServerContext, entry: c.ConfigEntry) -> None:
+    """Does the part of `check_extensions` that does not depend on other entries."""
     if not (extensions := _extensions_of(entry)):
         return
     guards = inbound_guards(extensions)
     is_of_service = isinstance(entry, c.ServiceConfigEntry)
-    check_guarded_protocol(context.store, entry)
     if extensions == _extensions_of(context.store.config_entries.find(entry.KIND, entry.name)):
         return
     replicas = context.replicas

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from hashlib import blake2b
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
@@ -19,6 +20,7 @@ from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
@@ -31,6 +33,7 @@ from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, with_meta
+from proconsul.state.directories import stored_records
 from proconsul.state.intention_migration import migrated_entries
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -133,6 +136,13 @@ class ConfigEntryReads:
             index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
             stored = store.config_entries.replicated(with_local=True)
             entries = [*stored.entries]
+            records: tuple[DirectoryRecord, ...] | UnsetType = UNSET
+            # A replication token has this permission, with which it could give itself any other.
+            if DIRECTORIES.name in kinds and call.authorizer.acl_write():
+                records = tuple(stored_records(store.tables).values())
+                applied = store.config_entries.directories_version()
+                index = max(index, applied.index)
+                watch = watch.merged(applied.watch)
             # While Consul 1.8 is a server here, secondaries copy the rows instead.
             is_migrated = store.intentions.is_migrated
             if c.SERVICE_INTENTIONS in kinds and (
@@ -152,6 +162,8 @@ class ConfigEntryReads:
             # Our secondaries ask for our own kinds, and for no local one.
             if kinds >= c.LOCAL_KINDS and c.SERVICE_FAILOVER not in kinds:
                 response = _for_consul_secondary(store, response, kinds, index)
+            else:
+                response = replace(response, directories=records)
             return acl.result(index, response, watch)
 
         return await self._scanner.scan("ListAll", request, call, query)

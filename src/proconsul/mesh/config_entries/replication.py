@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import islice
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import branch_mark
@@ -19,6 +20,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
 from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryRequest,
     IndexedGenericConfigEntries,
@@ -39,6 +41,7 @@ from proconsul.server.replication.replicator import (
     Replicator,
     RoundProgress,
 )
+from proconsul.state.directories import stored_records
 from proconsul.state.errors import StateError
 from proconsul.state.export_graph import unsafe_chains
 from proconsul.util.errors import WireError
@@ -65,6 +68,8 @@ class ConfigEntryReplica:
     async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
         kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS, *c.LOCAL_KINDS})
+        if not self._context.is_branch:
+            kinds.append(DIRECTORIES.name)
         response = await self._context.primary.read(
             methods.CONFIG_ENTRY_LIST_ALL,
             DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
@@ -80,6 +85,7 @@ class ConfigEntryReplica:
         `PermissionDeniedError` if ACLs have hidden some.
         """
         stored = self._context.store.config_entries
+        await self._copy_records(() if self._context.is_branch else rows.directories, progress)
         if self._context.is_branch:
             own = self._own_protocols(rows.entries, progress)
             rows = replace(rows, entries=(*rows.entries, *own))
@@ -121,6 +127,25 @@ class ConfigEntryReplica:
             raise IncompleteCopyError(
                 f"proconsul stores but {CANNOT_APPLY} {len(lacking)} of the config entries or their "
                 f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
+            )
+
+    async def _copy_records(
+        self, records: Sequence[DirectoryRecord] | UnsetType, progress: RoundProgress
+    ) -> None:
+        """Keeps the directories' records for a promotion. A primary of another release sends none.
+
+        They precede the entries. If a forced promotion comes in between, the next `config apply` then reports
+        the missing changes as conflicts.
+        """
+        if records is UNSET:
+            return
+        ours = stored_records(self._context.store.tables)
+        theirs = {record.id: record for record in records}
+        differing = [key for key in sorted(ours | theirs) if ours.get(key) != theirs.get(key)]
+        progress.begin(len(differing))
+        for key in differing:
+            await progress.apply(
+                partial(self._context.put_record, DIRECTORIES, theirs.get(key), key)
             )
 
     def _own_protocols(

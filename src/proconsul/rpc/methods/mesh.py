@@ -18,6 +18,8 @@ from proconsul.domain.mesh import virtual_ips as vip
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc.table import (
@@ -84,6 +86,9 @@ CONFIG_ENTRY_APPLY = write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, Rou
 CONFIG_ENTRY_DELETE = write("ConfigEntry.Delete",
     ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, Routing.PRIMARY, owner=Owner.PRIMARY,
     is_local=ce.is_local_write, timer="consul.config_entry.delete")
+CONFIG_ENTRY_TRANSACT = write("ConfigEntry.Transact", EntryTransaction, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY, request_bytes_max=LARGE_REQUEST_BYTES_MAX)
+CONFIG_ENTRY_DIRECTORIES = Method("ConfigEntry.Directories", o.DCSpecificRequest, DirectoryRecords)
 CONFIG_ENTRY_GET = Method("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse,
     timer="consul.config_entry.get")
 CONFIG_ENTRY_LIST = Method("ConfigEntry.List", mr.ConfigEntryQuery, ce.IndexedConfigEntries,

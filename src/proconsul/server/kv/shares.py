@@ -92,24 +92,21 @@ def needs_fence(context: ServerContext, writes: Iterable[tuple[str, str]]) -> bo
 
 
 @asynccontextmanager
-async def changing_share(
-    context: ServerContext, entry: SharedKeysConfigEntry
+async def changing_shares(
+    context: ServerContext, written: Sequence[SharedKeysConfigEntry]
 ) -> AsyncIterator[None]:
-    """Surrounds the write or the deletion of an entry in the primary. A deletion has no prefix.
+    """Surrounds a command that writes or deletes entries in the primary.
 
     A new prefix gets its record first, since an entry without one is suspended. Changing other fields of a
     suspended entry therefore does not resume it. Raises `RequestError` and Raft's errors.
     """
     async with context.exclusively(s.SHARED_PREFIXES):
-        entries = _entries(context)
-        if entry.prefix:
-            check_prefix(entry, entries)
-            if all(entry.prefix != other.prefix for other in entries):
-                command = CopyCommand()
-                command.store(
-                    s.SharedPrefix(entry.prefix, uuid.uuid4().hex, True, present_term(context))
-                )
-                await command.commit(context)
+        named = {entry.prefix for entry in _entries(context)}
+        command = CopyCommand()
+        for prefix in sorted({entry.prefix for entry in written} - named):
+            command.store(s.SharedPrefix(prefix, uuid.uuid4().hex, True, present_term(context)))
+        if command.prefixes:
+            await command.commit(context)
         try:
             yield
         except (StateError, RequestError):  # After other errors, the write may still be applied.

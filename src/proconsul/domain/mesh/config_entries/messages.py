@@ -37,6 +37,7 @@ from proconsul.domain.codec.decoding import (
 from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecord
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import (
@@ -290,12 +291,18 @@ def _kind_in(raw: Raw) -> str:
     return decode(raw, _Kind).kind if _is_map(raw) else c.PROXY_DEFAULTS
 
 
+class _ListAllMeta(QueryMeta, frozen=True):
+    directories: tuple[DirectoryRecord, ...] | UnsetType = UNSET
+
+
 class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     """Entries of all kinds."""
 
     entries: tuple[c.ConfigEntry, ...] = ()
     opaque: tuple[OpaqueEntry, ...] = ()
     """Those with a kind or fields that we lack. If we know the kind, `entries` has the part that we know."""
+    directories: tuple[DirectoryRecord, ...] | UnsetType = UNSET
+    """Only ours: all records, for a secondary that has listed their name among the kinds (ADR 85)."""
 
     def whole(self) -> list[c.ConfigEntry]:
         """Returns each entry once, with all its fields."""
@@ -306,7 +313,8 @@ class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     @override
     def to_wire(self) -> bytes:
         entries = [encode(entry.KIND) + encode(pack(entry)) for entry in self.whole()]
-        return _as_byte_field([encode(len(entries)), *entries, encode(self._meta())])
+        meta = _ListAllMeta(directories=self.directories, **_fields_of(self))
+        return _as_byte_field([encode(len(entries)), *entries, encode(meta)])
 
     @classmethod
     @override
@@ -324,8 +332,8 @@ class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
                 fields = lacking_fields(unknown)
             if fields or kind not in c.ENTRY_TYPES:
                 lacking.append(opaque(kind, struct, fields))
-        meta = _fields_of(decode(values.raw(), QueryMeta))
-        return cls(entries=tuple(entries), opaque=tuple(lacking), **meta)
+        meta = decode_large(values.raw(), _ListAllMeta)
+        return cls(entries=tuple(entries), opaque=tuple(lacking), **asdict(meta))
 
 
 class UpstreamConfig(GoStruct, frozen=True, gc=False):

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
-from proconsul.cluster.server_members import server_of
+from proconsul.cluster.server_members import ServerMeta, server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
@@ -37,6 +37,7 @@ from proconsul.server.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
 from proconsul.server.replication.replicator import Replicator, diagnose_replication
 from proconsul.server.routes import ServerRoutes
+from proconsul.state.directories import stored_records
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.goquote import go_quote
@@ -125,6 +126,7 @@ class Planner:
             findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
         findings.update(_declarations(roles, request))
+        findings.update(self._lost_records(request, [server.meta for server in servers]))
         findings.update(self._suspensions(request.target, responses))
         return PromotionPlan(
             primary=primary,
@@ -266,6 +268,23 @@ class Planner:
                     f" them will be suspended. Add {target} to {entry.kind}/{entry.name} first",
                     False,
                 )
+
+    def _lost_records(
+        self, request: PromoteRequest, servers: list[ServerMeta]
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields a refusal if the target has not copied what directories have applied (ADR 85)."""
+        older = [
+            server.node
+            for server in servers
+            if server.datacenter == request.target
+            and not server.has(Capability.CONFIG_TRANSACTIONS)
+        ]
+        if older and stored_records(self._context.store.tables):
+            yield (
+                f"{request.target} would lose what `config apply` has recorded: first upgrade"
+                f" {', '.join(sorted(older))}",
+                True,
+            )
 
     def _lacks_first_copy(self) -> bool:
         config = self._context.config

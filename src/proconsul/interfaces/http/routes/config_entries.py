@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.base import Uint64
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.interfaces.http import config, discovery_chain
 from proconsul.interfaces.http.operation import (
@@ -10,12 +11,17 @@ from proconsul.interfaces.http.operation import (
     NOT_FOUND,
     NOT_IMPLEMENTED,
     ApiOperation,
+    Deferred,
     QueryParameter,
     Supports,
     Trait,
 )
 from proconsul.interfaces.http.shapes.common import EmptyObject
-from proconsul.interfaces.http.shapes.mesh import DiscoveryChainResult
+from proconsul.interfaces.http.shapes.mesh import (
+    DirectoryTransaction,
+    DirectoryTransactionResult,
+    DiscoveryChainResult,
+)
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -85,6 +91,53 @@ OPERATIONS = (
         ],
         returns=EmptyObject,
         statuses=[NOT_FOUND],
+    ),
+    ApiOperation(
+        id="config.directories",
+        route="GET /v1/internal/config/directories",
+        handler=config.directories,
+        cost=Cost.ROWS,
+        description=(
+            "Lists what each [directory](../how-to/operating.md#keep-config-entries-in-git) has applied. "
+            "The read is always consistent."
+        ),
+        needs=[],
+        acl_note="A record has only the claims for the entries that the token may read.",
+        supports=Supports.DC,
+        returns=DirectoryRecords,
+    ),
+    ApiOperation(
+        id="config.transact",
+        route="PUT /v1/internal/config/transaction",
+        handler=config.transact,
+        cost=Cost.WRITE,
+        description=(
+            "Changes several config entries atomically. `config apply` uses it, and records what "
+            "the directory has applied. Only the final state has to be valid. The body may have "
+            "8 MiB."
+        ),
+        needs=["service:write on the service"],
+        acl_note="Each change needs the permission to write its entry, even with the `Op` `keep`.",
+        traits=Trait.OWN_BODY_LIMIT,
+        body=DirectoryTransaction,
+        returns=DirectoryTransactionResult,
+        example_body=(
+            '{"Directory": "policy", "Changes": [{"Op": "upsert", "Kind": "service-resolver", '
+            '"Name": "web", "Entry": {"Kind": "service-resolver", "Name": "web"}}]}'
+        ),
+    ),
+    ApiOperation(
+        id="config.protocols",
+        route="GET /v1/internal/config/protocols",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "protocols"),
+        cost=Cost.ROWS,
+        description=(
+            "Lists the services of all datacenters whose protocol follows the primary's config "
+            "entries. `config write` and `config apply` name those that a change would affect."
+        ),
+        needs=[],
+        acl_note="It lists only the services that the token may read.",
+        returns=Deferred("proconsul.diagnostics.inventory.protocols", "ProtocolFollowers"),
     ),
     ApiOperation(
         id="mesh.discovery_chain",

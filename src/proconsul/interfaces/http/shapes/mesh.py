@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Any
 
-from proconsul.domain.base import GoStruct
+from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.mesh.config_entries.directories import Claim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
 
@@ -13,6 +15,41 @@ class DiscoveryChainResult(GoStruct, frozen=True):
     """The compiled routing of a service."""
 
     chain: CompiledDiscoveryChain | None
+
+
+class DirectoryChange(GoStruct, frozen=True):
+    """What a transaction does to one config entry."""
+
+    op: str
+    """`upsert`, `delete`, or `keep` to change only the claim."""
+    kind: str
+    name: str
+    index: Uint64 = 0
+    """The entry must have this `ModifyIndex`. 0 means that it must not exist."""
+    owner: str = ""
+    """The entry must belong to this directory. "" means that it must belong to none."""
+    entry: dict[str, Any] | None = None
+    """The entry that `upsert` writes."""
+    claim: Claim | None = None
+    """The directory's claim afterwards. Without one, the entry then belongs to no directory."""
+
+
+class DirectoryTransaction(GoStruct, frozen=True):
+    """All changes of one directory."""
+
+    directory: str
+    revision: str = ""
+    """The directory's record must have this revision. "" means that it must not exist."""
+    changes: list[DirectoryChange] | None = None
+
+
+class DirectoryTransactionResult(GoStruct, frozen=True):
+    """The outcome of a valid transaction."""
+
+    applied: bool
+    """False if a condition has failed, so that nothing was changed."""
+    warnings: list[str]
+    """The written entries that branches do not get whole."""
 
 
 class IntentionCheckResult(GoStruct, frozen=True):

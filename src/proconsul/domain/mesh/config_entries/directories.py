@@ -1,0 +1,53 @@
+"""What the servers remember of each directory that `config apply` has applied (ADR 85).
+
+A record is to a directory what its state is to Terraform. Servers only store the digests in it: the command
+computes and compares them. Records are portable, so Consul and older releases keep them without reading them.
+"""
+
+from __future__ import annotations
+
+import re
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.system_metadata import Record
+
+DIRECTORY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
+DIRECTORIES_MAX = 1000
+"""At this number, the records without a claim make way for new ones."""
+CLAIM_CHARS_MAX = 512
+"""The limit for each field of a claim."""
+RECORD_BYTES_MAX = 4 << 20
+"""A secondary stores a record with one command. A usual claim takes about 120 bytes."""
+
+
+class Claim(GoStruct, frozen=True, omit_defaults=True):
+    """An entry belongs to a directory, which last applied it with the contents that `digest` stands for."""
+
+    kind: str = ""
+    name: str = ""
+    digest: str = ""
+    origin: str = ""
+    """The repository and path of the directory that first had the entry. A copy of it has another one."""
+    datacenter: str = ""
+    """Where it was applied, but only for the kinds that each datacenter has for itself."""
+
+
+class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
+    """The claims of one directory. No two records have a claim for the same entry."""
+
+    id: str = ""
+    revision: str = ""
+    """A random value that each `config apply` of this directory replaces, unless it changes nothing."""
+    claims: tuple[Claim, ...] = ()
+    is_filtered: bool = False
+    """Only in a response: True if the token may not read the entries of further claims."""
+
+
+DIRECTORIES = Record("directory", DirectoryRecord, is_portable=True)
+
+
+class DirectoryRecords(GoStruct, frozen=True):
+    """The records of all directories."""
+
+    datacenter: str = ""
+    directories: tuple[DirectoryRecord, ...] = ()

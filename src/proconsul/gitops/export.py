@@ -1,0 +1,142 @@
+"""Makes the files of a directory equal to the primary's entries. It writes nothing to the servers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.gitops.changes import part_of_directory
+from proconsul.gitops.directory import (
+    OLDER_EXPORT,
+    EntryDirectory,
+    Manifest,
+    write_entry,
+    write_manifest,
+)
+from proconsul.gitops.documents import EntryVersion, Versions
+from proconsul.gitops.generated import ACME, generator_of
+from proconsul.gitops.ownership import Ownership
+from proconsul.gitops.primary import PrimaryState
+from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.util.command_errors import CommandError, file_errors
+from proconsul.util.listing import some_names
+
+
+@dataclass
+class ExportResult:
+    """The outcome of an export."""
+
+    exported: Versions = field(default_factory=dict)
+    left_out: dict[str, list[str]] = field(default_factory=dict)
+    """The titles of the entries that were not exported, by their manager."""
+    written: list[Path] = field(default_factory=list)
+    removed: list[Path] = field(default_factory=list)
+
+
+def export(
+    directory: EntryDirectory,
+    state: PrimaryState,
+    ownership: Ownership,
+    *,
+    takes_all: bool,
+    with_keys: bool,
+    forces: bool,
+) -> ExportResult:
+    """Files that say the same stay as they are. Raises `CommandError`.
+
+    With a token that reads all entries, the directory becomes complete. Another token only updates the
+    entries that the directory already has.
+    """
+    files = directory.versions
+    if takes_all or not (files or ownership.seen):
+        state.require_all("which this export needs")
+    result = _select(directory, state, ownership, takes_all=takes_all)
+    locked = [row.title for row in result.exported.values() if row.lacks_secrets]
+    if with_keys and locked:
+        raise CommandError(
+            f'The token may not read the key of the {some_names(locked)}: use one with mesh = "write"'
+        )
+    exported = result.exported
+    stale = {key for key in files if not (key in exported and files[key].is_like(exported[key]))}
+    if not forces:
+        _refuse_edited(directory, ownership, exported, stale)
+    for key, version in exported.items():
+        if key not in files or key in stale or (with_keys and files[key].lacks_secrets):
+            result.written.append(write_entry(directory, version, with_keys=with_keys))
+            stale.add(key)
+    for key in sorted(stale & files.keys()):
+        if (path := directory.paths[key]) not in result.written:
+            _remove(path)
+            result.removed.append(path)
+    _note_export(directory, ownership, exported, is_complete=not state.filtered_kinds)
+    return result
+
+
+def _select(
+    directory: EntryDirectory, state: PrimaryState, ownership: Ownership, *, takes_all: bool
+) -> ExportResult:
+    """A file with an issued certificate would undo its next renewal, so none is ever written."""
+    result = ExportResult()
+    for key, stored in state.stored.items():
+        file = directory.versions.get(key)
+        if state.filtered_kinds and file is None and key not in ownership.seen:
+            continue
+        version = stored if takes_all else part_of_directory(stored, file, ownership.seen.get(key))
+        manager = generator_of(stored)
+        if key in ownership.foreign and not (takes_all or file):
+            version = None
+            manager = f"the directory {ownership.owner_of(key)}"
+        if version is None or manager == ACME:
+            result.left_out.setdefault(manager, []).append(stored.title)
+        else:
+            result.exported[key] = version
+    return result
+
+
+def _refuse_edited(
+    directory: EntryDirectory, ownership: Ownership, exported: Versions, stale: set[EntryKey]
+) -> None:
+    """Raises unless each stale file is as it was last exported or applied."""
+    edited = [
+        str(directory.paths[key])
+        for key in sorted(stale)
+        if not _is_unedited(directory.versions[key], ownership.seen.get(key), exported.get(key))
+    ]
+    if edited:
+        raise CommandError(
+            f"These files differ from the primary, and may have changes that were never applied:"
+            f" {some_names(edited)}\nCommit or apply them. Then -force replaces or removes them"
+        )
+
+
+def _is_unedited(file: EntryVersion, seen: Claim | None, stored: EntryVersion | None) -> bool:
+    if seen is None or not seen.digest.startswith(file.digest):
+        return False
+    if file.lacks_secrets or (file.secrets and seen.digest == file.whole_digest):
+        return True
+    # An export notes nothing about secrets. So if only a secret differs, the file's may be the newer one.
+    return seen.digest == file.digest and not (stored and stored.digest == file.digest)
+
+
+def _note_export(
+    directory: EntryDirectory, ownership: Ownership, exported: Versions, *, is_complete: bool
+) -> None:
+    """Notes each entry that is not as the servers' record has it, including those that are gone."""
+    recorded = ownership.recorded
+    claims = {key: replace(recorded[key], digest="") for key in recorded.keys() - exported.keys()}
+    for key, version in exported.items():
+        if recorded.get(key) != ownership.claim(version.entry, version.whole_digest):
+            claims[key] = ownership.claim(version.entry, version.digest)
+    rows = tuple(claims[key] for key in sorted(claims))
+    manifest = Manifest(directory.manifest.id, is_complete, ownership.record.revision, rows)
+    write_manifest(directory, manifest)
+    if directory.older_export is not None:
+        _remove(directory.root / OLDER_EXPORT)
+
+
+def _remove(path: Path) -> None:
+    with file_errors("Cannot remove a file", str(path)):
+        path.unlink()

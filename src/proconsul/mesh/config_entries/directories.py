@@ -1,0 +1,176 @@
+"""The endpoints of `config apply`: the records of directories, and the transaction (ADR 85)."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.bounds import excess_in_entry
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
+from proconsul.domain.mesh.config_entries.directories import (
+    DIRECTORIES,
+    Claim,
+    DirectoryRecord,
+    DirectoryRecords,
+)
+from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.transaction import KEEP, EntryChange, EntryTransaction
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.config_entries import admission
+from proconsul.mesh.config_entries.acme import delete_issued
+from proconsul.mesh.config_entries.destinations import exclusively, require_replaceable
+from proconsul.mesh.config_entries.extensions import check_extension_support
+from proconsul.mesh.config_entries.intentions import require_datacenter_support, validate_entry
+from proconsul.mesh.config_entries.trial import try_changes
+from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import FairSemaphore, checkpoint, run_steps
+from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.kv.shares import changing_shares
+from proconsul.server.reads import RequestError, refuse
+from proconsul.state.directories import is_current, stored_records
+from proconsul.state.table import METADATA
+from proconsul.util.steps import Steps, filter_rows, map_rows
+
+
+class Directories:
+    """`changing_chain` is the lock that single writes of routers, splitters and resolvers hold."""
+
+    def __init__(self, context: ServerContext, changing_chain: FairSemaphore) -> None:
+        self._context = context
+        self._changing_chain = changing_chain
+
+    async def list(self, _request: DCSpecificRequest, call: Call) -> DirectoryRecords:
+        """Returns the records, with the claims for the entries that the caller may read."""
+        await self._context.consistent_read()
+        records = await run_steps(self._visible_records(call.authorizer))
+        return DirectoryRecords(self._context.datacenter, records)
+
+    def _visible_records(self, authorizer: Authorizer) -> Steps[tuple[DirectoryRecord, ...]]:
+        def is_visible(claim: Claim) -> bool:
+            stored = self._context.store.config_entries.find(claim.kind, claim.name)
+            if claim.kind == c.INLINE_CERTIFICATE:  # Reads hide only its key.
+                return authorizer.mesh_read()
+            return (stored or make(claim.kind, claim.name)).can_read(authorizer)
+
+        records = []
+        for record in stored_records(self._context.store.tables).values():
+            claims = tuple((yield from filter_rows(record.claims, is_visible)))
+            records.append(replace(record, claims=claims, is_filtered=claims != record.claims))
+        return tuple(records)
+
+    async def transact(self, request: EntryTransaction, call: Call) -> bool:
+        """Makes all changes with one command. Returns False, and makes none, if a condition fails.
+
+        Raises `DomainError` that names an entry if the caller may not change it, or if it would be invalid.
+        """
+        context = self._context
+        for problem in request.problems():
+            raise RequestError(problem)
+        consequence = "cannot apply a directory in one transaction"
+        refuse(context.raft_servers().refusal(Capability.CONFIG_TRANSACTIONS, consequence))
+        changes = [await self._validated(change, call.authorizer) for change in request.changes]
+        request = replace(request, token="", changes=tuple(changes))
+        async with self._alone(request):
+            if not is_current(context.store.tables, request):
+                return False
+            # From here on, the command's conditions ensure that these checks saw what it replaces.
+            changes = await run_steps(
+                map_rows(changes, lambda change: self._completed(change, call.authorizer))
+            )
+            command = replace(request, next_revision=uuid.uuid4().hex, changes=tuple(changes))
+            is_applied = await self._commit(command)
+        for change in changes if is_applied else ():
+            if (change.op, change.kind) == (c.DELETE, ACME_CERTIFICATE):
+                await delete_issued(context, change.name)
+        return is_applied
+
+    async def _validated(self, change: EntryChange, authorizer: Authorizer) -> EntryChange:
+        """Returns the change with a normalised entry, if that is valid regardless of other entries."""
+        context = self._context
+        with _naming(change):
+            if change.entry is not None:
+                refuse(excess_in_entry(change.entry))
+                change = replace(change, entry=change.entry.normalize())
+            self._authorize(change, authorizer)  # before the work of parsing patterns and keys
+            if (entry := change.entry) is not None:
+                admission.require_known_fields(entry)
+                await validate_entry(entry)
+                await check_extension_support(context, entry)
+                require_datacenter_support(context, entry)
+                admission.require_listener_support(context, entry)
+                admission.check_derived_rows(context.store, entry)
+        await checkpoint()
+        return change
+
+    def _authorize(self, change: EntryChange, authorizer: Authorizer) -> None:
+        """A change of only the claim needs the permission to write the entry, too."""
+        store = self._context.store
+        stored = store.config_entries.find(change.kind, change.name) if change.op == KEEP else None
+        entry = change.entry or stored or make(change.kind, change.name).normalize()
+        admission.require_write(store, entry, authorizer)
+        if change.entry is not None:
+            admission.require_spellings(store, entry, authorizer)
+
+    def _completed(self, change: EntryChange, authorizer: Authorizer) -> EntryChange:
+        """Repeats what depends on the stored entry, now that no other write to it is in flight."""
+        with _naming(change):
+            self._authorize(change, authorizer)
+            if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:
+                require_replaceable(self._context, change.name)
+        if change.entry is None:
+            return change
+        stored = self._context.store.config_entries.find(change.kind, change.name)
+        return replace(change, entry=change.entry.replacing(stored))
+
+    @asynccontextmanager
+    async def _alone(self, request: EntryTransaction) -> AsyncIterator[None]:
+        """Takes the locks of all single writes that read an entry before they replace it.
+
+        Those hold one lock each, and transactions wait for each other first, so there is no deadlock.
+        """
+        context = self._context
+        async with context.exclusively(DIRECTORIES), AsyncExitStack() as locks:
+            await locks.enter_async_context(self._changing_chain.slot())
+            for change in request.changes:
+                if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:
+                    await locks.enter_async_context(exclusively(context, change.name))
+            await context.settled(MessageType.ENTRY_TRANSACTION, request)
+            yield
+
+    async def _check_final_state(self, changes: Sequence[EntryChange]) -> None:
+        tables = self._context.store.tables
+        changed = {change.key: change.entry for change in changes if change.op != KEEP}
+        metadata = dict(METADATA.rows(tables))
+        stored = dict(tables.config_entries)
+        for key, reason in await compute(try_changes, stored, changed, metadata):
+            raise RequestError(f"{' '.join(key)}: {reason}")
+
+    async def _commit(self, command: EntryTransaction) -> bool:
+        context = self._context
+        shares = [row for row in command.changes if row.kind == c.SHARED_KEYS and row.op != KEEP]
+        written = [row.entry for row in shares if isinstance(row.entry, c.SharedKeysConfigEntry)]
+        async with changing_shares(context, written) if shares else nullcontext():
+            await self._check_final_state(command.changes)
+            return await context.apply(MessageType.ENTRY_TRANSACTION, command) is True
+
+
+@contextmanager
+def _naming(change: EntryChange) -> Iterator[None]:
+    """Adds the entry to the message of a refusal."""
+    try:
+        yield
+    except PermissionDeniedError as error:
+        reason = str(error).partition(": ")[2] or "the token may not write it as it is stored"
+        raise PermissionDeniedError(f"{change.title}: {reason}") from None
+    except (DomainError, ConfigEntryError) as error:
+        raise RequestError(f"{change.title}: {error}") from None

@@ -1,0 +1,115 @@
+"""The command that changes several config entries and a directory's record at once (ADR 85)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.directories import (
+    DIRECTORIES,
+    DIRECTORIES_MAX,
+    RECORD_BYTES_MAX,
+    Claim,
+    DirectoryRecord,
+)
+from proconsul.domain.mesh.config_entries.transaction import KEEP, EntryChange, EntryTransaction
+from proconsul.state import config_entries, connect, final_state, gateways, records
+from proconsul.state.errors import StateError
+from proconsul.state.table import INTENTIONS
+from proconsul.state.tables import DIRECTORY_RECORDS, Tables, entry_key
+from proconsul.state.transaction import Transaction
+
+
+def stored_records(t: Tables) -> dict[str, DirectoryRecord]:
+    """Returns the records of all directories, by their IDs."""
+    prefix = DIRECTORIES.key()
+    rows = (row for key, row in sorted(t.portable_records.items()) if key.startswith(prefix))
+    return {record.id: record for record in (DIRECTORIES.decode(row.value) for row in rows)}
+
+
+def is_current(t: Tables, request: EntryTransaction) -> bool:
+    """Returns True if the entries and their claims are still as the request expects them."""
+    stored = stored_records(t)
+    if stored.get(request.directory, DirectoryRecord()).revision != request.revision:
+        return False
+    owners = {_key_of(claim): record.id for record in stored.values() for claim in record.claims}
+    for change in request.changes:
+        entry = config_entries.find(t, change.kind, change.name)
+        index = entry.modify_index if entry else 0
+        if (index, owners.get(change.key, "")) != (change.modify_index, change.owner):
+            return False
+    return True
+
+
+def apply(tx: Transaction, request: EntryTransaction) -> bool:
+    """Makes all changes. Returns False, and makes none, if a condition of the request fails.
+
+    Raises `StateError` if the final state is invalid. The leader has checked that, but another write may have
+    come in between.
+    """
+    if not is_current(tx.t, request):
+        return False
+    changes = sorted((change for change in request.changes if change.op != KEEP), key=_rank)
+    replaced = {change.key: tx.t.config_entries.get(change.key) for change in changes}
+    for change in changes:
+        _change_entry(tx, change)
+    for key, reason in final_state.misfits(tx.t, replaced):
+        raise StateError(f"{' '.join(key)}: {reason}")
+    _change_records(tx, request)
+    return True
+
+
+def _rank(change: EntryChange) -> int:
+    """Writes precede deletions, so that a service keeps its virtual IP if one entry replaces another.
+
+    Only a gateway is deleted first, because that removes the links of both kinds of gateways with its name.
+    """
+    if change.op == c.UPSERT:
+        return 1
+    return 0 if change.kind in gateways.KINDS else 2
+
+
+def _change_entry(tx: Transaction, change: EntryChange) -> None:
+    if change.kind == c.SERVICE_INTENTIONS:  # The entry stands for the rows, too (ADR 14).
+        for row in tx.t.rows_to(change.name):
+            INTENTIONS.delete(tx, INTENTIONS.key(row))
+    if change.entry is not None and False in tx.t.free_virtual_ips:
+        # Otherwise this entry could get the calls for the address of a service that has just vanished.
+        tx.remove(tx.t.free_virtual_ips, False)
+    config_entries.replace_unchecked(tx, change.kind, change.name, change.entry)
+
+
+def _change_records(tx: Transaction, request: EntryTransaction) -> None:
+    """An empty record stays, since its revision tells a directory that its export is out of date."""
+    stored = stored_records(tx.t)
+    if request.directory not in stored and len(stored) >= DIRECTORIES_MAX:
+        _drop_empty(tx, stored)
+    changed = {change.key for change in request.changes}
+    for record_id in sorted({request.directory, *(row.owner for row in request.changes)} - {""}):
+        record = stored.get(record_id, DirectoryRecord(record_id))
+        claims = [claim for claim in record.claims if _key_of(claim) not in changed]
+        if record_id == request.directory:
+            claims += (change.claim for change in request.changes if change.claim)
+            record = replace(record, revision=request.next_revision)
+        _put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
+    tx.bump(DIRECTORY_RECORDS)
+    tx.touch(DIRECTORY_RECORDS)
+
+
+def _drop_empty(tx: Transaction, stored: dict[str, DirectoryRecord]) -> None:
+    empty = [record.id for record in stored.values() if not record.claims]
+    if not empty:
+        raise StateError(f"at most {DIRECTORIES_MAX} directories can have entries: combine some")
+    for record_id in empty:
+        connect.delete_provider_state(tx, DIRECTORIES.key(record_id))
+
+
+def _put(tx: Transaction, record: DirectoryRecord) -> None:
+    value = DIRECTORIES.encode(record)
+    if len(value.encode()) > RECORD_BYTES_MAX:
+        raise StateError(f"{len(record.claims)} entries are too many for one directory: split it")
+    connect.set_provider_state(tx, records.message(DIRECTORIES.key(record.id), value))
+
+
+def _key_of(claim: Claim) -> tuple[str, str]:
+    return entry_key(claim.kind, claim.name)
