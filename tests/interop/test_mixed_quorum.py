@@ -7,6 +7,7 @@ snapshots too, takes that way here. `test_quorum` does the same in the open.
 from __future__ import annotations
 
 import base64
+import gzip
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ from tests.interop.agent_support import (
     AgentProcess,
     Agents,
     needs_consul,
+    ready,
     until,
 )
 from tests.interop.quorum_support import Cluster, voters, write_by_its_own, write_something
@@ -122,5 +124,32 @@ def test_real_servers_carry_on_a_mesh_ca_of_ours(tmp_path: Path) -> None:
             # Answered by a leader that has established itself, and by no other
             until(lambda s=server: s.request("GET", "/v1/kv/x?consistent")[0] == 404)
             assert server.get("/v1/connect/ca/roots")["ActiveRootID"] == root
+    finally:
+        agents.close()
+
+
+def test_consul_takes_over_the_entries_that_a_directory_has_applied(tmp_path: Path) -> None:
+    """The log has a command that would stop Consul, so it must get a snapshot. It keeps the record."""
+    agents = Agents(tmp_path)
+    folder = tmp_path / "policy"
+    folder.mkdir()
+    (folder / "web.hcl").write_text('Kind = "service-defaults"\nName = "web"\nProtocol = "http"')
+    try:
+        quick = {"performance": STEADY, "autopilot": {"server_stabilization_time": "200ms"}}
+        ours = ready(agents.server(OURS, "s0", **quick))
+        status, _, error = ours.cli(OURS, "config", "apply", str(folder))
+        assert status == 0, error
+        theirs = agents.make(THEIRS, "s1", server=True, retry_join=[ours.address], **quick).start()
+        until(lambda: all(voters(server) == {"s0", "s1"} for server in agents.all))
+        until(lambda: theirs.get("/v1/config/service-defaults/web?stale")["Protocol"] == "http")
+        (folder / "db.hcl").write_text('Kind = "service-defaults"\nName = "db"')
+        status, _, error = ours.cli(OURS, "config", "apply", str(folder))
+        assert status == 1
+        assert "replace the server s1 with proconsul" in error
+        assert ours.cli(OURS, "config", "diff", str(folder))[0] == 1
+        ours.cli(OURS, "leave")
+        until(lambda: theirs.put("/v1/config", {"Kind": "service-defaults", "Name": "db"}))
+        status, _, snapshot = theirs.request("GET", "/v1/snapshot")
+        assert b"proconsul:directory:" in gzip.decompress(snapshot)
     finally:
         agents.close()

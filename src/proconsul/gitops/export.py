@@ -41,19 +41,22 @@ def export(
     state: PrimaryState,
     ownership: Ownership,
     *,
+    is_complete: bool,
     takes_all: bool,
     with_keys: bool,
     forces: bool,
 ) -> ExportResult:
     """Files that say the same stay as they are. Raises `CommandError`.
 
-    With a token that reads all entries, the directory becomes complete. Another token only updates the
-    entries that the directory already has.
+    Unless it `is_complete`, only the entries that the directory already has are updated.
     """
     files = directory.versions
-    if takes_all or not (files or ownership.seen):
-        state.require_all("which this export needs")
-    result = _select(directory, state, ownership, takes_all=takes_all)
+    stored = state.stored
+    if is_complete:
+        state.require_all("which a complete export needs")
+    else:
+        stored = {key: stored[key] for key in stored if key in files or key in ownership.seen}
+    result = _select(directory, stored, ownership, takes_all=takes_all)
     locked = [row.title for row in result.exported.values() if row.lacks_secrets]
     if with_keys and locked:
         raise CommandError(
@@ -71,19 +74,17 @@ def export(
         if (path := directory.paths[key]) not in result.written:
             _remove(path)
             result.removed.append(path)
-    _note_export(directory, ownership, exported, is_complete=not state.filtered_kinds)
+    _note_export(directory, ownership, exported, is_complete=is_complete)
     return result
 
 
 def _select(
-    directory: EntryDirectory, state: PrimaryState, ownership: Ownership, *, takes_all: bool
+    directory: EntryDirectory, entries: Versions, ownership: Ownership, *, takes_all: bool
 ) -> ExportResult:
     """A file with an issued certificate would undo its next renewal, so none is ever written."""
     result = ExportResult()
-    for key, stored in state.stored.items():
+    for key, stored in entries.items():
         file = directory.versions.get(key)
-        if state.filtered_kinds and file is None and key not in ownership.seen:
-            continue
         version = stored if takes_all else part_of_directory(stored, file, ownership.seen.get(key))
         manager = generator_of(stored)
         if key in ownership.foreign and not (takes_all or file):

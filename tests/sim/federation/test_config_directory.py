@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
-from tests.sim.federation.layouts import client_in_secondary, hub_and_branch, starts_from
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.capabilities import Capability
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    hub_and_branch,
+    one_server,
+    starts_from,
+    two_datacenters,
+)
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import gateway, http_route, inline_certificate, protocol
 from tests.support.simulation.federation import Federation
@@ -33,25 +43,167 @@ def _add(folder: Path, *entries: dict[str, Any]) -> None:
         (folder / f"{entry['Kind']}-{entry['Name']}.json").write_text(json.dumps(entry))
 
 
+def _allowing(destination: str, source: str) -> dict[str, Any]:
+    sources = [{"Name": source, "Action": "allow"}]
+    return {"Kind": "service-intentions", "Name": destination, "Sources": sources}
+
+
+def _records(machine: Machine, token: str | None = None) -> list[dict[str, Any]]:
+    return list(machine.get("/v1/internal/config/directories", token)["Directories"] or ())
+
+
 @starts_from(hub_and_branch)
-def test_a_token_that_sees_or_writes_only_a_part_changes_nothing(federation: Federation) -> None:
+def test_a_token_that_sees_or_writes_only_a_part_changes_nothing_else(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
     folder = federation.directory / "policy"
     s1.run("intention create -deny web db")
-    _add(folder, protocol("a"), protocol("z"))
     blind = _token(s1, "blind", POLICY.format("write") + 'service "db" { policy = "deny" }')
     weak = _token(s1, "weak", POLICY.format("read") + 'service "a" { policy = "write" }')
+    assert "may not read all" in s1.try_run(f"config export {folder}", token=blind).output
+    s1.run(f"config export {folder}")
+    _add(folder, protocol("a"), protocol("z"))
     for verb in ("export", "diff", "apply"):
         output = s1.try_run(f"config {verb} {folder}", token=blind).output
         assert "may not read all service-intentions" in output
         assert "Use a token" in s1.try_run(f"config {verb} -token= {folder}", token="").output
-    output = s1.try_run(f"config apply {folder}", token=weak).output
-    assert "refuses to create the service-defaults z" in output
-    result = federation["t1"].try_run(f"config apply {folder}")
-    assert "outside of a branch" in result.output
+    assert 'proxy-defaults "global"' in s1.try_run(f"config apply {folder}", token=weak).output
+    assert "outside of a branch" in federation["t1"].try_run(f"config apply {folder}").output
     assert not s1.get("/v1/config/service-defaults")
     _add(folder, {"Kind": "ingress-gateway", "Name": "in"})
     assert "do not get this entry" in s1.run(f"config apply {folder}")
+    federation.until(lambda: len(federation["t1"].get("/v1/config/service-defaults")) == 2)
+    assert _records(s1)
+    assert not _records(federation["t1"])
+
+
+@starts_from(hub_and_branch)
+def test_a_team_needs_the_permissions_for_exactly_its_own_entries(federation: Federation) -> None:
+    s1 = federation["s1"]
+    theirs = federation.directory / "theirs"
+    _add(theirs, protocol("db"), _allowing("db", "web"))
+    s1.run(f"config apply -owner=theirs {theirs}")
+    rules = (
+        'service "web" { policy = "write" intentions = "write" } service "db" { policy = "read" }'
+    )
+    team = _token(s1, "team", rules)
+    folder = federation.directory / "team"
+    _add(folder, protocol("web"), _allowing("web", "app"))
+    s1.run(f"config apply {folder}", token=team)
+    s1.run("intention create -deny thief web")
+    s1.run(f"config export {folder}", token=team)
+    assert len(list(folder.rglob("*.json"))) == 2
+    s1.run(f"config diff -prune {folder}", token=team)
+
+    before = _records(s1)
+    _add(folder, protocol("db"))
+    assert "service:write" in s1.try_run(f"config apply -force {folder}", token=team).output
+    emptied = federation.directory / "emptied"
+    _add(emptied)
+    result = s1.try_run(f"config apply -owner=theirs -prune -yes {emptied}", token=team)
+    assert "Permission denied" in result.output
+    assert _records(s1) == before
+
+    stranger = _token(s1, "stranger", 'service "other" { policy = "write" }')
+    assert not any(record.get("Claims") for record in _records(s1, stranger))
+    result = s1.try_run(f"config apply -owner=theirs -prune -yes {emptied}", token=stranger)
+    assert "may not read all entries that belong to" in result.output
+    assert not s1.try_run(f"config diff {theirs}", token=stranger)
+
+
+@pytest.mark.parametrize("is_applied", [False, pytest.param(True, marks=pytest.mark.slow)])
+@starts_from(two_datacenters)
+def test_prune_and_conflicts_outlast_a_promotion(federation: Federation, is_applied: bool) -> None:
+    s1 = federation["s1"]
+    folder = federation.directory / "policy"
+    for destination in ("db", "cache"):
+        s1.run(f"intention create vendor {destination}")
+    s1.run(f"config export {folder}")
+    if is_applied:
+        _add(folder, _allowing("web", "vendor"))
+        s1.run(f"config apply {folder}")
+    federation.promote("dc2")
+    (folder / "service-intentions/db.json").unlink()
+    federation.until(lambda: s1.try_run(f"config apply -prune {folder}"))
+    assert not federation["t1"].try_run("intention check vendor db")
+    s1.run(f"intention delete vendor {'web' if is_applied else 'cache'}")
+    assert "was deleted since" in s1.try_run(f"config apply {folder}").output
+    federation.until(lambda: _records(s1) == _records(federation["t1"]), 5)
+
+
+@starts_from(two_datacenters)
+def test_only_the_servers_of_the_primary_need_the_transaction(federation: Federation) -> None:
+    folder = federation.directory / "policy"
+    _add(folder, protocol("web"))
+    has = ServerMeta.has
+
+    def has_unless_secondary(server: ServerMeta, needed: Capability) -> bool:
+        is_older = server.datacenter == "dc2" and Capability.CONFIG_TRANSACTIONS in needed
+        return has(server, needed) and not is_older
+
+    with mock.patch.object(ServerMeta, "has", has_unless_secondary):
+        federation["s1"].run(f"config apply {folder}")
+        refusal = federation["s1"].try_run("federation promote dc2").output
+    assert "would lose what `config apply` has recorded: first upgrade t1" in refusal
+
+
+@starts_from(hub_and_branch)
+def test_a_change_of_the_default_protocol_names_the_services_that_inherit_it(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    assert t1.as_root("services add ssh -port 22")
+    assert t1.as_root("services add till -port 80 -protocol grpc")
+    sidecar = {"SidecarService": {"Proxy": {"Config": {"protocol": "tcp"}}}}
+    s1.put("/v1/agent/service/register", {"Name": "pinned", "Port": 5432, "Connect": sidecar})
+    assert s1.as_root("services add admin -upstream ssh.dc2:2222")
+    federation.until(lambda: "till-sidecar-proxy" in t1.get("/v1/catalog/services"))
+    folder = federation.directory / "policy"
+    s1.run("config delete -kind proxy-defaults -name global")
+    _add(folder, {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+    warning = "ssh in dc2 changes from tcp to http"
+    without_nodes = _token(s1, "writer", POLICY.format("write"))
+    federation.sleep(5)  # The branch has to copy the token.
+    assert warning in s1.try_run(f"config apply {folder}", token=without_nodes).output
+    output = s1.try_run(f"config apply {folder}").output
+    assert re.findall(r"(\w+) in dc\d changes", output) == ["ssh"]
+    assert "add -yes" in output
+    assert not s1.get("/v1/config/proxy-defaults")
+    assert warning in s1.run(f"config write {folder}/proxy-defaults-global.json")
+    output = s1.run("config delete -kind proxy-defaults -name global")
+    assert "ssh in dc2 changes from http to tcp" in output
+
+    _add(folder, protocol("ssh", "tcp"), protocol("till"))
+    assert "till in dc2 changes from grpc to http" in s1.run(f"config apply {folder}")
+    t1.power_off()
+    (folder / "proxy-defaults-global.json").unlink()
+    assert "dc2 did not respond" in s1.try_run(f"config apply -prune {folder}").output
+    s1.run(f"config apply -prune -yes {folder}")
+
+
+@pytest.mark.slow
+@starts_from(one_server)
+def test_2000_entries_are_one_command_and_a_larger_change_is_refused_whole(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    folder = federation.directory / "policy"
+    for name in (f"service-{number}" for number in range(500)):
+        sources = [{"Name": f"caller-{number}", "Action": "allow"} for number in range(5)]
+        _add(folder, protocol(name), _allowing(name, "") | {"Sources": sources})
+        _add(
+            folder, *({"Kind": f"service-{kind}", "Name": name} for kind in ("resolver", "router"))
+        )
+    s1.run(f"config apply {folder}")
+    kinds = ("service-defaults", "service-intentions", "service-resolver", "service-router")
+    indexes = [row["ModifyIndex"] for kind in kinds for row in s1.get(f"/v1/config/{kind}")]
+    assert (len(indexes), len(set(indexes))) == (2000, 1)
+    meta = {f"key-{number}": "x" * 500 for number in range(60)}
+    _add(folder, *(protocol(f"large-{number}") | {"Meta": meta} for number in range(300)))
+    assert "too large for one transaction" in s1.try_run(f"config apply {folder}").output
+    assert len(s1.get("/v1/config/service-defaults")) == 500
 
 
 @pytest.mark.slow
@@ -84,7 +236,10 @@ def test_a_secondary_applies_to_the_primary_and_continues_after_a_promotion(
         c2.run(f"config diff -prune {folder}", token=token)
 
     federation["t1"].run("federation promote dc2")
-    federation.until(lambda: c2.try_run(f"config apply -prune {folder}", token=writer))
+    federation.until(
+        lambda: "former primary dc1" in c2.try_run(f"config apply {folder}", token=writer).output
+    )
+    c2.run(f"config apply -force {folder}", token=writer)
     (folder / "service-intentions/web.json").unlink()
     (folder / "http-route-site.json").unlink()
     c2.run(f"config apply -prune {folder}", token=writer)

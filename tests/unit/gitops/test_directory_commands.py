@@ -234,7 +234,8 @@ async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: 
     await desk.run("apply")
     for name in ("changed", "deleted", "../.x"):
         await desk.primary.write(protocol(name))
-    await desk.run("export")
+    assert "Wrote" not in (await desk.run("export")).output
+    await desk.run("export -complete")
     await desk.primary.write(protocol("changed", "grpc"))
     await desk.primary.delete("service-defaults", "deleted")
     (desk.root / "team/new.json").write_text(json.dumps(protocol("new")))

@@ -53,7 +53,10 @@ class _Sides(NamedTuple):
 
 
 @command(
-    bool_flag("all", "Include the entries that other commands or directories manage."),
+    bool_flag(
+        "complete", "Add the entries of no directory to one that was applied without an export."
+    ),
+    bool_flag("all", "Also add the entries that other commands or directories manage."),
     bool_flag("private-keys", "Include private keys, in files that only you can read."),
     bool_flag("force", "Also replace or remove files with changes that were never applied."),
     *_COMMON,
@@ -68,10 +71,13 @@ def export(parsed: Parsed) -> None:
     from proconsul.gitops.export import export as export_to
 
     _, directory, state, ownership = _read(parsed, creates=True)
+    is_new = not (directory.has_manifest or ownership.record.revision)
+    is_complete = is_new or directory.manifest.complete or parsed["complete"] or parsed["all"]
     result = export_to(
         directory,
         state,
         ownership,
+        is_complete=is_complete,
         takes_all=parsed["all"],
         with_keys=parsed["private-keys"],
         forces=parsed["force"],
@@ -81,8 +87,8 @@ def export(parsed: Parsed) -> None:
             out(f"==> {verb} {path}")
     for manager, titles in result.left_out.items():
         out(printable(f"==> Left out, as managed by {manager}: {some_names(titles)}"))
-    if state.filtered_kinds:
-        err("Note: The token may not read all entries, so only those of the directory were updated")
+    if not is_complete:
+        err("Note: Only the entries of this directory were updated. -complete adds those of none")
     document = {
         "Written": list(map(str, result.written)),
         "Removed": list(map(str, result.removed)),

@@ -56,7 +56,7 @@ def protocol_changes(client: Client, old: Entries, new: Entries) -> ProtocolChan
     except ApiError as error:
         unknown = f"The running services could not be listed ({error})"
     else:
-        unknown = followers.unknown and f"{some_names(followers.unknown)} did not respond"
+        unknown = f"{some_names(followers.unknown)} did not respond" if followers.unknown else ""
         rows = ((row.name, row.datacenter, row.branch_protocol) for row in followers.services)
         for (name, before, after), sites in sorted(_alterations(rows, old, new).items()):
             line = f"{name} in {some_names(sites, _SITES_SHOWN)} changes from {before} to {after}"

@@ -5,7 +5,7 @@ Only each site knows them: a registration can set its own protocol, and so can `
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Mapping
 from functools import partial
 
 from proconsul.diagnostics.inventory.client import InventoryClient
@@ -13,13 +13,16 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONNECT_PROXY, NodeService
 from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.local_listeners import OUTBOUND_ONLY
-from proconsul.domain.mesh.requests import entry_query
+from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
+from proconsul.util.gocase import go_lower
 
-_SIDECAR_SUFFIX = "-sidecar-proxy"
+_SIDECAR = "-sidecar-proxy"
+_KINDS = [c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.TERMINATING_GATEWAY]
 
 
 class ProtocolFollower(GoStruct, frozen=True):
@@ -55,26 +58,30 @@ async def _followers_in(client: InventoryClient, datacenter: str) -> list[Protoc
         datacenter=datacenter, service_kind=CONNECT_PROXY, use_service_kind=True
     )
     dump = await client.call(methods.INTERNAL_SERVICE_DUMP, of_proxies)
-    names = set(_behind_sidecars([row.service for row in dump.nodes or ()], registered))
-    is_branch = datacenter in client.branches
-    # Only a branch has protocols of its own, and only other datacenters get terminating gateways.
-    query = entry_query(
-        c.SERVICE_DEFAULTS if is_branch else c.TERMINATING_GATEWAY, datacenter=datacenter
-    )
-    chosen = {}
-    for entry in (await client.call(methods.CONFIG_ENTRY_LIST, query)).entries:
-        if isinstance(entry, c.ServiceConfigEntry) and entry.meta == branch_mark(datacenter):
-            chosen[entry.name] = entry.protocol
-        names |= registered & {link.service.name for link in services_behind(entry)}
+    of_entries = DCSpecificRequest(datacenter=datacenter, kinds=_KINDS)
+    entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, of_entries)).entries
+    stored = {(entry.KIND, go_lower(entry.name)): entry for entry in entries}
+    proxies = [row.service for row in dump.nodes or ()]
+    names = {
+        proxy.proxy.destination_service_name
+        for proxy in proxies
+        if OUTBOUND_ONLY not in (proxy.meta or {}) and not _has_own_protocol(proxy, stored)
+    }
+    # A token without `node:read` sees no instances, but still the usual names of their sidecars.
+    hidden = registered - {proxy.service for proxy in proxies}
+    names |= {name.removesuffix(_SIDECAR) for name in hidden if name.endswith(_SIDECAR)}
+    names |= registered & {link.service.name for row in entries for link in services_behind(row)}
+    chosen = {
+        entry.name: entry.protocol
+        for entry in entries
+        if isinstance(entry, c.ServiceConfigEntry) and entry.meta == branch_mark(datacenter)
+    }
     return [ProtocolFollower(name, datacenter, chosen.get(name, "")) for name in sorted(names)]
 
 
-def _behind_sidecars(proxies: list[NodeService], registered: set[str]) -> Iterator[str]:
-    """A token without `node:read` sees no instances, but still the usual names of their sidecars."""
-    for proxy in proxies:
-        has_own = "protocol" in map(str.lower, proxy.proxy.config or ())
-        if not (has_own or OUTBOUND_ONLY in (proxy.meta or {})):
-            yield proxy.proxy.destination_service_name
-    for name in registered - {proxy.service for proxy in proxies}:
-        if name.endswith(_SIDECAR_SUFFIX):
-            yield name.removesuffix(_SIDECAR_SUFFIX)
+def _has_own_protocol(proxy: NodeService, stored: Mapping[tuple[str, str], c.ConfigEntry]) -> bool:
+    """Agents copy the protocol of the entries into the catalog, so only another one is certainly its own."""
+    request = ServiceConfigRequest(name=proxy.proxy.destination_service_name)
+    central = resolve(request, lambda kind, name: stored.get((kind, go_lower(name))))
+    registered = (proxy.proxy.config or {}).get("protocol")
+    return bool(registered) and registered != (central.proxy_config or {}).get("protocol")

@@ -59,8 +59,8 @@ class EntryChange(GoStruct, frozen=True, gc=False):
             yield f"Op must be {c.UPSERT}, {c.DELETE} or {KEEP}"
         if (self.op == c.UPSERT) != (self.entry is not None):
             yield f"exactly the Op {c.UPSERT} needs an Entry"
-        for part in filter(None, (self.entry, self.claim)):
-            if (part.kind, part.name) != (self.kind, self.name):
+        for part in (self.entry, self.claim):
+            if part is not None and (part.kind, part.name) != (self.kind, self.name):
                 yield "its Entry and its Claim must have the same Kind and Name"
         claim = self.claim or Claim()
         for value in (claim.name, claim.digest, claim.origin, claim.datacenter):

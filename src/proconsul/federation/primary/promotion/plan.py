@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
-from proconsul.cluster.server_members import ServerMeta, server_of
+from proconsul.cluster.server_members import server_of
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
