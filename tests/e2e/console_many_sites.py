@@ -101,7 +101,7 @@ def responses_about(sites: ManySites, dead_till: str = "") -> dict[str, Any]:
         "internal/federation/calls": {"Calls": _calls(views, dead_till), "Gaps": []},
         "internal/mesh/traffic": _traffic(_calls(views, dead_till)),
         "internal/federation/history": _history(views),
-        "operator/machines": {"Managed": True, "Complete": True, "Machines": machines},
+        "operator/machines": {"Managed": True, "Machines": machines},
     }
 
 

@@ -146,12 +146,14 @@ def test_the_previous_package_is_upgraded_and_restored(
     tmp_path: Path, previous: Path, packages: Path
 ) -> None:
     shutil.copytree(previous, tmp_path / "previous")
-    old = "apt-get install -y --allow-downgrades /mnt/machines/previous/*.deb"
+    # Between two releases, both packages have the same version.
+    install = "apt-get install -y --reinstall --allow-downgrades"
+    old = f"{install} /mnt/machines/previous/*.deb"
     with some_machines(tmp_path, [1]) as [machine]:
         boot([machine], packages)
         machine.types(old, SLOW_S)
         _set_up(machine)
-        _check_only_the_agent_restarts(machine, "apt-get install -y ./dist/*.deb")
+        _check_only_the_agent_restarts(machine, f"{install} ./dist/*.deb")
         _check_python(machine, "3.11")
         _check_only_the_agent_restarts(machine, old)
         machine.types(STEPS["remove"], SLOW_S)

@@ -1,4 +1,4 @@
-"""Shared keys, findings and `invite -replace` while real servers of release 0.2.0 upgrade one by one."""
+"""Shared keys, findings and `invite -replace` beside real servers of the last two releases (ADR 76)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.setup_federation import GET, WITH_BUILD, Node
 from tests.e2e.typed_machines import some_machines
 from tests.support import peers
-from tests.support.previous_build import extract_previous
+from tests.support.previous_build import OUTDATED, extract_previous
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
 
@@ -19,6 +19,7 @@ MACHINES = (("dc1", "s1", BOTH), ("dc1", "s2", "server"), ("dc2", "t1", BOTH), (
 ENTRY = 'Kind = "shared-keys"\nName = "prices"\nPrefix = "prices/"\nDatacenters = ["*"]'
 SHARE = f"echo '{ENTRY}' | proconsul config write -"
 REPLACE = "proconsul federation invite -replace u1 shop"
+STEP = r"agents of {} to proconsul 0\.3\.0 first"
 SCRAPE = f"{GET}/internal/federation/metrics"
 
 
@@ -32,25 +33,22 @@ def _join(node: Node, hub: Node) -> None:
     node.wait_until_ready()
 
 
-def _upgrade(node: Node) -> None:
+def _upgrade(node: Node, build: Path | str = "") -> None:
     node.stop("agent", signal="TERM")
-    node.run("BUILD=")
+    node.run(f"BUILD={build}")
     node.start("agent")
     node.until("proconsul kv put probe")
-
-
-def _let_lead(node: Node) -> None:
-    transfer = "proconsul operator raft transfer-leader -id $(cat own/data/node-id)"
-    node.until(f"{transfer}; proconsul operator raft list-peers", f"{node.name} [^\n]*leader")
 
 
 def _expect_reports(hub: Node, **sites: int) -> None:
     hub.until(SCRAPE, ".*".join(f'up{{site="{name}"}} {up}' for name, up in sites.items()))
 
 
-def test_each_step_of_an_upgrade_works_or_names_what_is_too_old(tmp_path: Path) -> None:
+def test_outdated_sites_are_named_and_upgrade_through_the_previous_release(tmp_path: Path) -> None:
     peers.namespaces()
-    build = extract_previous(tmp_path)
+    (tmp_path / "outdated").mkdir()
+    build = extract_previous(tmp_path / "outdated", commit=OUTDATED)
+    previous = extract_previous(tmp_path)
     with some_machines(tmp_path, range(1, 5)) as shells:
         nodes = [Node(shell, *row) for shell, row in zip(shells, MACHINES, strict=True)]
         s1, s2, t1, u1 = nodes
@@ -64,27 +62,31 @@ def test_each_step_of_an_upgrade_works_or_names_what_is_too_old(tmp_path: Path) 
         s1.run("rm own/config/first-start.hcl")
         u1.until("proconsul services add -dir own till -port 8080")
         s1.until("proconsul kv put prices/apple 3")
-        assert "Other services" not in s1.until("BUILD= proconsul status -dir own; true", "Leader")
-        s1.until("! BUILD= proconsul federation status shop", "restart or upgrade")
+        s1.until("! BUILD= proconsul federation status shop", r"upgrade it to 0\.3\.0 first")
 
-        _upgrade(t1)
-        assert "proconsul1_" not in t1.until(f"! {REPLACE}", "upgrade")
-        t1.until(f"! {SHARE}", "upgrade")
-        _upgrade(s1)
-        for leader in (s2, s1):
-            _let_lead(leader)
-            for command in (REPLACE, SHARE):
-                s1.until(f"! {command}", "upgrade the server s2")
-            _expect_reports(s1, dc1=1, dc2=1, shop=0)
+        for node in (s2, s1):
+            _upgrade(node, previous)
+        for node in (s2, s1):
+            _upgrade(node)
+        for site in ("dc2", "shop"):
+            for command in ("status -dir own", "federation status", f"federation status {site}"):
+                s1.until(f"proconsul {command} | tr -s '\\n ' ' '; true", STEP.format(site))
+        _expect_reports(s1, dc1=1, dc2=0, shop=0)
+        s1.until(f"! {SHARE}", r"upgrade the server t1 to 0\.3\.0 first")
+        s1.until("proconsul machines revoke dc1/s2; true")
+        for node in (t1, u1):  # An outdated site still learns of each revocation.
+            node.until("proconsul machines list -stale", "s2[^\n]*revoked")
 
-        _upgrade(s2)
-        s1.until(REPLACE, "may run till")
+        for node in (t1, u1):
+            _upgrade(node, previous)
         s1.until(SHARE)
-        t1.until("proconsul kv get prices/apple", "3")
-        s1.until("proconsul federation status", "keys-lag +warning +shop")
-        _upgrade(u1)
+        for node in (t1, u1):
+            node.until("proconsul kv get prices/apple", "3")
         s1.until(REPLACE, "services add till -port 8080")
-        _expect_reports(s1, shop=1)
+        _expect_reports(s1, dc2=1, shop=1)
+        assert "release-outdated" not in s1.run(f"{SCRAPE}; proconsul federation status; true")
+        for node in (t1, u1):
+            _upgrade(node)
 
         u1.run(f"{peers.consul()} watch -type keyprefix -prefix prices/ cat > watched 2>&1 &")
         s1.run("proconsul kv put prices/pear 4")

@@ -38,7 +38,7 @@ class Capability(Flag):
     SCHEMA_1_16 = 1 << 6
     """Stores the kinds and fields that Consul gained after 1.8, up to 1.16."""
 
-    # The baseline: all supported releases of ours have these. Consul is trusted only with `PEERING`.
+    # Every agent of ours counts as having these. Consul is trusted only with `PEERING`.
     SCHEMA_1_22 = 1 << 7
     """Stores the kinds and fields from after Consul 1.16 that the first release of proconsul had."""
     TEMPLATED_POLICIES = 1 << 8
@@ -92,7 +92,7 @@ class Capability(Flag):
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
 
-    # These are newer than 0.2.0. Only builds that announce them have them.
+    # The baseline has these, too. An outdated release lacks them, so only announcing them counts.
     WHOLE_INTENTIONS = 1 << 37
     """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
     WITHDRAWALS = 1 << 38

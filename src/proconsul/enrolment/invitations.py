@@ -126,8 +126,6 @@ async def create(
 
 def _predecessor(context: ServerContext, request: inv.InviteRequest) -> inv.Predecessor:
     """Returns the machine to replace. Raises `DomainError` if its successor could not join."""
-    if problem := context.raft_servers().refusal(Capability.DECLARATIONS, "cannot carry grants"):
-        raise DomainError(problem.reason)
     record = context.membership.refresh()
     found = predecessors.find_predecessor(record, request.target, request.replaces)
     check_names({*found.grants, *request.services})

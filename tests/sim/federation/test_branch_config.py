@@ -153,7 +153,7 @@ def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
     older = releases.Release("older", releases.OUTDATED.capabilities & ~Capability.BRANCHES)
     monkeypatch.setattr(releases, "OUTDATED", older)
     source = {"Name": "till", "Datacenter": "dc2", "Action": "allow"}
-    assert federation["s1"].try_run("intention create web stock")  # 0.2.0 cannot replace this row.
+    assert federation["s1"].try_run("intention create web stock")
     with monkeypatch.context() as before_upgrade:
         before_upgrade.setattr(ServerSet, "capabilities", older.capabilities)
         _write(federation, _intentions("stock") | {"Sources": [source]})

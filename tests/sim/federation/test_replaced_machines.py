@@ -14,8 +14,6 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment.declarations import Declarations, DeclareRequest
 from proconsul.domain.federation.membership import Membership
 from proconsul.enrolment.declarations.reporter import DeclarationReporter
-from proconsul.federation.membership.gate import ExchangeGate
-from proconsul.federation.membership.protocol import ExchangeSession
 from proconsul.pki.agent_listings import sign_own_row
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
@@ -361,35 +359,3 @@ def test_a_primary_that_returns_from_its_snapshot_misses_its_services(
     assert "Service db" in s1.as_root("status").output
     federation.until(lambda: s1.run("machines grant dc1/s1 db"))
     assert restore(s1)
-
-
-@pytest.mark.slow
-@starts_from(client_in_secondary)
-def test_a_server_of_an_older_release_is_not_offered_declarations(
-    federation: Federation, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    s1 = federation["s1"]
-    t1 = federation["t1"]
-    hello = ExchangeGate.hello
-
-    def as_older(*arguments: Any, **options: Any) -> Any:
-        own = hello(*arguments, **options)
-        return replace(own, has_declarations=own.datacenter != "dc2")
-
-    monkeypatch.setattr(ExchangeGate, "hello", as_older)
-    t1.restart()
-    federation.until(s1.status)
-    add(s1, "db -port 5432")
-    await_row(s1, s1, "db")
-    federation.sleep(60)
-    comparisons = []
-    reconcile = ExchangeSession.reconcile
-    monkeypatch.setattr(
-        ExchangeSession, "reconcile", lambda *each: comparisons.append(1) or reconcile(*each)
-    )
-    federation.sleep(120)
-    assert not comparisons
-    assert not record_of(t1).declarations
-    monkeypatch.undo()
-    t1.restart()
-    federation.until(lambda: t1.is_ready() and row_at(t1, s1))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.diagnosis.site_report import SiteReportRequest
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.rpc import methods
@@ -176,7 +177,7 @@ def test_a_shop_that_still_calls_is_not_taken_to_be_switched_off(federation: Fed
 @starts_from(two_shops)
 def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fault: str) -> None:
     async def refuse(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
-        if method == methods.STATUS_FINDINGS.name:
+        if method in (methods.STATUS_FINDINGS.name, methods.INTERNAL_LINKS.name):
             raise UnknownMethodError(f"method {method}")
         return body
 
@@ -190,10 +191,25 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
     else:
         u1.tamper = refuse
         s1.restart()
-    cause = "site-unreported unknown" if fault == "is too old" else "site-silent critical"
+    cause = "release-outdated critical" if fault == "is too old" else "site-silent critical"
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
     if fault == "is too old":
-        federation.until(lambda: "not checked in dc3" in s1.as_root("status").output)
+        for command in ("status", "federation status", "federation status dc3"):
+            output = " ".join(s1.as_root(command).output.split())
+            assert "agents of dc3 to proconsul 0.3.0 first" in output
+
+
+@starts_from(client_in_secondary)
+def test_an_outdated_agent_is_named_until_it_is_upgraded(federation: Federation) -> None:
+    s1, _, c2 = federation.machines.values()
+    lan = c2.agent.core.lan
+    c2.wait(lan.update_tags({"caps": "1fffffffff"}), unit="agent")
+    shows(s1, "dc2 release-outdated critical")
+    output = " ".join(s1.status().output.split())
+    assert "runs on c2 in dc2" in output
+    assert "agents of dc2 to proconsul 0.3.0 first" in output
+    c2.wait(lan.update_tags({"caps": BASELINE.capabilities.to_tag()}), unit="agent")
+    shows(s1)
 
 
 @pytest.mark.slow

@@ -101,6 +101,4 @@ def _properties(name: str, topology: RelayTopology) -> tuple[str, str, str]:
     }
     route = next((route for route, names in routes.items() if name in names), "direct")
     trust = "branch" if name in topology.branches else "full"
-    if "Branches" not in topology.raw and name in topology.spokes:
-        trust = "unknown"  # An older agent does not say which spokes are branches.
     return trust, route, "often-offline" if name in topology.often_offline else "always-online"

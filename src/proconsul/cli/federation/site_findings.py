@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from proconsul.cli.command import out_result
 from proconsul.cli.reports import decode_report, only_argument, what_to_do
 from proconsul.client import ApiError, Client
+from proconsul.compat.releases import BASELINE_VERSION, OUTDATED
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.site_report import FindingsReport, SiteFindings
@@ -23,7 +24,8 @@ def show_site(parsed: Parsed, client: Client) -> int:
         except ApiError as error:
             if error.status == 404:
                 raise CommandError(
-                    "The agent runs Consul or an older proconsul: restart or upgrade it"
+                    f"The agent runs Consul or {OUTDATED.label}: restart it, or upgrade it to"
+                    f" {BASELINE_VERSION} first"
                 ) from None
             raise
         (site,) = decode_report(document, FindingsReport).sites

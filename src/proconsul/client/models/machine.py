@@ -44,7 +44,6 @@ class MachineList(Model):
 
     machines: list[models.MachineSummary] = json_field("Machines")
     managed: bool = json_field("Managed")
-    complete: bool = json_field("Complete")
     branch_services: dict[str, list[str]] = json_field("BranchServices")
     branches: list[str] = json_field("Branches")
 

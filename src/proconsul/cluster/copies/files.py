@@ -96,7 +96,8 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
         return None
     try:
         fence: IdentityFence = msgspec.json.decode(data, type=prepared(IdentityFence))
-    except (ValueError, msgspec.DecodeError):  # 0.2.0 writes only the reason.
+    except (ValueError, msgspec.DecodeError):
+        # Release 0.2.0 wrote only the reason. Permanent, for stored data.
         last = _read_last_run(data_dir)
         original = IdentityClaim(last.node, last.node_id, last.address, "") if last else None
         return IdentityFence(data.decode("utf-8", "replace").strip(), original)

@@ -24,6 +24,7 @@ from proconsul.domain.diagnosis.site_report import (
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate, look_there
 from proconsul.federation.status.coverage import neighbours
+from proconsul.federation.status.health.outdated import outdated_site
 from proconsul.federation.status.silence import switched_off
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import rfc3339
@@ -127,8 +128,10 @@ class SiteCollector:
 
     def _absence(self, name: str, result: NoReport) -> Finding:
         context = self._context
-        if result.is_too_old:
-            reason = f"{name} runs Consul or an older proconsul, which does not report its findings"
+        if result.is_outdated:
+            return outdated_site(name)
+        if result.runs_consul:
+            reason = f"{name} runs Consul, which does not report its findings"
             return health.SITE_UNREPORTED.found(reason, datacenter=name)
         if result.error:
             reason = f"{name} did not report its findings: {result.error}"

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.agent.certificates import CertificateWatch, agent_certificate, mesh_certificates
-from proconsul.compat.capabilities import Capability
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.advice import low_disk, missed_snapshots
 from proconsul.diagnostics.sites.parts import SiteParts
@@ -30,7 +29,7 @@ from proconsul.domain.diagnosis.site_report import (
     SiteReport,
     SiteReportRequest,
 )
-from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.config_entries.kinds import PROXY_DEFAULTS
 from proconsul.federation.status.documents import disk_of
@@ -196,19 +195,17 @@ class OwnSite:
         known = (row for row in self._parts.network.router.servers(here) if row.node == node)
         reason = f"the server {node} does not respond"
         if server := next(known, None):
+            if not server.has(methods.STATUS_FINDINGS.capability):
+                reason = f"the server {node} runs {server.release.label}, and does not report on its health"
+                remedy = investigate(server.replica.remedy)
+                return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
             body = encode(SiteReportRequest(only_server=True))
             try:
-                if not server.has(Capability.SITE_FINDINGS):
-                    raise UnknownMethodError(methods.STATUS_FINDINGS.name)
                 response = await self._parts.routes.send(
                     server.destination, methods.STATUS_FINDINGS.name, body, self._clock() + SERVER_S
                 )
                 rows = decode(response, SiteReport).findings
                 return [received(row, row.datacenter or here) for row in rows]
-            except UnknownMethodError:
-                reason = f"the server {node} is too old to report on its health"
-                remedy = investigate(f"upgrade proconsul on {node}")
-                return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
             except (ProconsulError, TimeoutError) as error:
                 reason += f": {str(error) or 'timeout'}"
         return [routes.SERVER_UNREACHABLE.found(reason, datacenter=here, node=node)]

@@ -37,7 +37,8 @@ class NoReport(NamedTuple):
     """The reason why a site has no report. Without any field, the site does not respond."""
 
     error: str = ""
-    is_too_old: bool = False
+    runs_consul: bool = False
+    is_outdated: bool = False
 
 
 class SiteWatch:
@@ -107,9 +108,8 @@ class SiteWatch:
                     await asyncio.sleep(PAUSE_S)
                 else:
                     index = 0
-                    await self._pause(
-                        name, REFUSED_RETRY_S if result.is_too_old else retries.fail()
-                    )
+                    lacks_method = result.runs_consul or result.is_outdated
+                    await self._pause(name, REFUSED_RETRY_S if lacks_method else retries.fail())
         finally:
             self._latest.pop(name, None)
 
@@ -133,14 +133,14 @@ class SiteWatch:
             if name in parts.recorder.silent():
                 return NoReport()
             if parts.routes.runs_consul(name):  # It would log an error for each call.
-                return NoReport(is_too_old=True)
+                return NoReport(runs_consul=True)
             was_branch = parts.context.membership.roles.is_branch(name)
             async with asyncio.timeout(timeout_s):
                 result = await self._call(name, request, self._clock() + timeout_s)
             if parts.context.membership.roles.is_branch(name) != was_branch:
                 return NoReport("it was confined during the call, whose response is unchecked")
         except UnknownMethodError:
-            return NoReport(is_too_old=True)
+            return NoReport(is_outdated=True)
         except (DomainError, RemoteError) as error:
             return NoReport(str(error))
         except (ProconsulError, TimeoutError) as error:

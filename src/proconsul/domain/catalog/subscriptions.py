@@ -50,7 +50,7 @@ class ChannelRequest(QueryOptions, frozen=True, gc=False):
     unsubscribe: list[Int64] | None = None
     prefers_leader: bool = False
     is_idle: bool | UnsetType = UNSET
-    """True asks for `IDLE_HEARTBEAT_S` from the next poll on. Release 0.2.0 ignores it."""
+    """True asks for `IDLE_HEARTBEAT_S` from the next poll on."""
 
 
 class ViewOp(IntEnum):

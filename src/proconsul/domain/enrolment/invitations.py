@@ -49,12 +49,7 @@ _TRUSTED_WITH = {
 
 
 def describe_site(datacenter: str, trust: str, *, is_new: bool) -> str:
-    """Says whether an invited datacenter is new, and what it is trusted with. Older servers omit `trust`."""
-    if trust not in _TRUSTED_WITH:
-        return (
-            f"The agent or the servers are too old to report whether {datacenter} is new, and whether it"
-            " gets the management token. Check the name with `proconsul federation status`."
-        )
+    """Says whether an invited datacenter is new, and what it is trusted with."""
     return (
         f"{datacenter} is {'a new' if is_new else 'an existing'} datacenter. {_TRUSTED_WITH[trust]}"
     )
@@ -76,7 +71,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True, omit_defaults
     servers: tuple[Address, ...]
     """The LAN addresses of the servers of `datacenter`."""
     node: str = ""
-    """The name of the machine that it replaces. Without one, release 0.2.0 can read the line."""
+    """The name of the machine that it replaces."""
 
     def encode(self) -> str:
         """Returns the line, which needs no quotes in a shell."""
@@ -190,7 +185,7 @@ class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
     new: bool = False
     """True if no machine has joined the datacenter yet."""
     trust: str = ""
-    """`branch` or `full`. It is empty if the servers are too old to report this and `New`."""
+    """`branch` or `full`."""
     description: str = ""
     """The same two facts as sentences for the operator."""
     declared: tuple[ServiceDeclaration, ...] = ()

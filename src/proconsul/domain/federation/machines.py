@@ -77,8 +77,6 @@ class MachineList(GoStruct, frozen=True):
     machines: tuple[MachineSummary, ...] = ()
     managed: bool = False
     """False without the managed CA. Nothing is listed then."""
-    complete: bool = False
-    """Equal to `managed`. The command of 0.2.0 warns without it."""
     branch_services: dict[str, list[str]] = field(default_factory=dict)
     """The names that were granted to each branch as a whole."""
     branches: tuple[str, ...] = ()

@@ -27,7 +27,7 @@ class Datacenter(Struct, frozen=True, order=True):
     gateways: bytes = b""
     """An encoded `FederationState`, or empty."""
     lists_machines: bool = False
-    """Only 0.2.0 reads it. Rows keep it, so that their hashes are equal in both releases."""
+    """Nothing reads it. Rows keep it, so that their hashes stay equal. Permanent, for stored data."""
 
     @property
     def id(self) -> str:
@@ -49,7 +49,8 @@ class ListedMachine(Struct, frozen=True, order=True):
     key_id: str
     """The SHA-256 of the public key, in hex."""
     enrolment_id: str
-    """Revocations and tokens refer to this. A machine from before 0.2.0 may have several keys."""
+    """Revocations and tokens refer to this. A machine from before 0.2.0 may have several keys.
+    Permanent, for stored data."""
     roles: tuple[str, ...]
     incarnation: int = 0
     """The incarnation of its datacenter at the time of the enrolment."""
@@ -177,7 +178,7 @@ NOTES = (SPARED, GATEWAY_LEAF)
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")
-"""Every record has this mark. Without it, 0.2.0 would admit keys that are not listed (ADR 76)."""
+"""Every record has this mark. It tells the record from one whose migration is unfinished (ADR 76)."""
 
 
 class Endorsement(Struct, frozen=True):

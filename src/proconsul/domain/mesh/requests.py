@@ -21,11 +21,11 @@ class ConfigEntryQuery(QueryOptions, frozen=True, gc=False):
     name: str = ""
     datacenter: str = ""
     capabilities: str | UnsetType = UNSET
-    """Only ours: what the caller can read, as in the tag `caps`. 0.2.0 omits it."""
+    """Only ours: what the caller can read, as in the tag `caps`. Without it, it gets the least."""
 
 
 def entry_query(kind: str, name: str = "", **options: Any) -> ConfigEntryQuery:
-    """Returns a request that also gets the gateways and routes which 0.2.0 would misread."""
+    """Returns a request that also gets the gateways and routes which an older agent would misread."""
     return ConfigEntryQuery(kind=kind, name=name, capabilities=_OWN_CAPABILITIES, **options)
 
 

@@ -79,7 +79,7 @@ class Signers:
             await context.update_record(AGENT_CA, lambda old: old if old and old.signers else first)
 
     async def mark_state(self) -> None:
-        """A leader routine that writes the row `ONLY_LISTED_KEYS`, as 0.2.0 does."""
+        """A leader routine that writes the row `ONLY_LISTED_KEYS`."""
         context = self._context
         while not context.store.metadata.row(ONLY_LISTED_KEYS).value:
             try:

@@ -15,7 +15,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.enrolment.declarations import Declarations, DeclareRequest, ServiceDeclaration
 from proconsul.domain.enrolment.grants import branch_mark
-from proconsul.domain.errors import DomainError, UnknownMethodError
+from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_failover import (
     SERVICE_FAILOVER,
@@ -38,7 +38,6 @@ RETRY_S_MIN = 0.5
 RETRY_S_MAX = 30.0
 QUIET_FAILURES = 6
 """An agent usually starts before its datacenter has a leader."""
-UPGRADE_POLL_S = 300.0
 REPORT_S = 30.0
 
 
@@ -79,8 +78,6 @@ class DeclarationReporter:
             try:
                 async with asyncio.timeout(REPORT_S):
                     await self._report()
-            except UnknownMethodError:
-                await asyncio.sleep(UPGRADE_POLL_S)
             except (ProconsulError, OSError) as error:
                 if backoff.failures >= QUIET_FAILURES and logged.should_log("", time.monotonic()):
                     log.warning(

@@ -46,8 +46,6 @@ class ExchangeConnection:
         self._gate = gate
         self._is_caller = is_caller
         self._session = ExchangeSession(stream, is_caller=is_caller)
-        self._reduced: tuple[Summary, Summary] | None = None
-        """For a peer of 0.2.0: the latest tree, and the same without declarations."""
 
     async def greet(self, *, stays: bool) -> None:
         """Authenticates the peer, and makes the first exchange. `stays` offers further ones."""
@@ -97,12 +95,7 @@ class ExchangeConnection:
         With `marked`, a branch gets the rows of only these other branches.
         """
         self.check()
-        summary = self._gate.summary(self._viewer, marked)
-        if self.theirs.has_declarations or not summary.record.declarations:
-            return summary
-        if self._reduced is None or self._reduced[0] is not summary:
-            self._reduced = summary, Summary(replace(summary.record, declarations={}), self.synced)
-        return self._reduced[1]
+        return self._gate.summary(self._viewer, marked)
 
     async def call(self, *, with_changes: bool) -> None:
         """Makes a further exchange as the caller. Without `with_changes`, it first compares the roots."""

@@ -93,7 +93,6 @@ class ExchangeGate:
             endorsements=record.latest_endorsements(),
             gossip_keys=self._gossip_keys(self.viewer(peer)),
             stays=stays,
-            has_declarations=True,
             interest=self.interests.own(),
         )
 

@@ -47,7 +47,7 @@ class Interests:
         return Interest(self._related, tuple(sorted(known)[:NAMES_MAX]))
 
     def note(self, branch: str, interest: Interest | None) -> None:
-        """Keeps the report of an authenticated branch. 0.2.0 makes none, and is related to all others."""
+        """Keeps the report of an authenticated branch. Without one, it gets the revocations of all others."""
         interest = interest or _EVERYBODY
         branches = self._context.membership.roles.branches
         wanted = frozenset(_bounded(interest.related))

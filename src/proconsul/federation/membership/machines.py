@@ -71,7 +71,6 @@ class _Machines:
         return m.MachineList(
             machines=rows,
             managed=self._context.config.agent_ca.enabled,
-            complete=self._context.config.agent_ca.enabled,
             branch_services=record.roles.granted_names,
             branches=tuple(sorted(record.roles.branches)),
         )

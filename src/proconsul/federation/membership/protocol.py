@@ -59,13 +59,13 @@ class Hello(msgspec.Struct, frozen=True):
     revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
     has_tree: bool = True
-    """Tells 0.2.0 to compare buckets before rows."""
+    """Without it, no revocation would reach a site that still runs 0.2.0. Remove in 0.5.0."""
     stays: bool = False
     """True if the sender offers further exchanges on this stream."""
     interest: Interest | None = None
-    """Only a branch sends one, unless it runs 0.2.0."""
-    has_declarations: bool = False
-    """False for 0.2.0, which would drop these rows, and be offered them in each exchange."""
+    """Only a branch sends one."""
+    has_declarations: bool = True
+    """Without it, 0.3.0 would offer us no declarations. Remove in 0.5.0."""
 
     @property
     def proofs(self) -> Membership:

@@ -34,6 +34,7 @@ from proconsul.federation.status.diagnosis import (
     registered_fault,
 )
 from proconsul.federation.status.failures import Failure, failure_of, is_silent
+from proconsul.federation.status.health.outdated import probe_release
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.packet_size import mtu_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
@@ -156,12 +157,16 @@ class DatacenterStatus:
             return await self._routes_row(home, relays)
         reached = [m for m, outcome in zip(members, self._servers, strict=True) if outcome.is_ok]
         gateway = next((g for g, o in self._through.items() if o.is_ok and o.banner), None)
-        row, results = await gather_in_order(
+        row, results, outdated = await gather_in_order(
             self._routes_row(home, relays),
             inspect_all(server, self._prober, self._name, reached, gateway),
+            probe_release(server, self._name, reached, self._prober.deadline),
         )
         are_current = bool(members) and all(member.serves_reports for member in members)
-        return with_findings(row, server.beliefs(), results, expects_leader=are_current)
+        row = with_findings(row, server.beliefs(), results, expects_leader=are_current)
+        if outdated:
+            row = replace(row, findings=(*row.findings, Probe.of_health(outdated)))
+        return row
 
     async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
         calls: list[Coroutine[Any, Any, Any]] = [

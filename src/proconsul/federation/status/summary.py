@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
@@ -13,7 +12,6 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding, received_remedy
 from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
-from proconsul.domain.diagnosis.causes.certificates import EXPIRES
 from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.enrolment import namesakes
 from proconsul.federation.status.reports import HEALTH, DatacenterProbe, Probe, ProbeSummary
@@ -28,11 +26,8 @@ def findings_of(report: FederationStatus) -> list[Finding]:
     here = report.datacenter
     found = [*probed_findings(report, here), *_of_replication(report)]
     for row in report.certificates:
-        if row.ends_soon:  # An agent of 0.2.0 sends no finding.
-            severity = Severity.CRITICAL if row.has_expired(time.time()) else None
-            finding = (
-                received_finding(row.problem) if row.problem else EXPIRES.found(severity=severity)
-            )
+        if row.problem:
+            finding = received_finding(row.problem)
             found.append(replace(finding, datacenter=here, node=report.node))
     found += report.peering.findings() if report.peering else ()
     found += map(namesake_finding, report.namesakes)

@@ -208,7 +208,6 @@ class Rebuild:
             federation=federation,
             machines=rows,
             digest="",
-            has_declarations=True,
             endorsements=record.latest_endorsements(),
         )
         return Search(identity.tls(), hello, self._domain)

@@ -57,7 +57,7 @@ class SystemState:
     agent_is_active: bool = False
     resolved_is_active: bool = False
     gateway_shares_group: bool = False
-    """True if the gateway's user has the agent's group, as in version 0.1.0."""
+    """True if the gateway's user has the agent's group, and so can read its secrets."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -131,7 +131,10 @@ def plan_checks(
 
 
 def check_separate_users(installed: MachineState, desired: MachineSpec) -> None:
-    """Raises `CommandError` if the gateway's user is still in the agent's group."""
+    """Raises `CommandError` if the gateway's user is still in the agent's group.
+
+    Only release 0.2.0 separates the users that an earlier one has created. Permanent, for stored data.
+    """
     if installed.system and installed.system.gateway_shares_group:
         raise CommandError(
             f"The gateway's user on this machine of {desired.datacenter} can read the agent's secrets:"

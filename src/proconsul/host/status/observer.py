@@ -167,12 +167,7 @@ class _AgentObserver:
         if self._machine.config.acl.enabled and not self._machine.token(AgentTokenKind.REPLICATION):
             return None  # A primary that was configured by hand needs no such token.
         site = None if _is_primary(links) else self._machine.config.datacenter
-        try:
-            response = findings_reader(self._machine).federation.findings(site=site, services=True)
-        except ApiError as error:
-            if error.status == 404:  # The package was upgraded, and release 0.2.0 still runs.
-                return None
-            raise
+        response = findings_reader(self._machine).federation.findings(site=site, services=True)
         return to_report(response, FindingsReport)
 
     def edge(

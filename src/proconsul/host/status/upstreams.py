@@ -58,7 +58,10 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
 
 
 def _missing_port(upstream: DeclaredUpstream, route: ObservedUpstream) -> int:
-    """Returns the service's own port if its name has none, as release 0.2.0 allowed, or else 0."""
+    """Returns the service's own port if its name has none, or else 0.
+
+    The files that `services add` of release 0.2.0 wrote have such names. Permanent, for stored data.
+    """
     if not upstream.host_names or upstream.port_at(names.address_of(upstream)) != upstream.port:
         return 0
     instances = [row.service for target in route.targets for row in target.instances]

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.branch_config.entries import claim_senders
-from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
 from proconsul.domain.mesh.config_entries.jwt_provider import claim_headers
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -56,8 +55,8 @@ def claim_forwarding(store: Store, *, is_branch: bool) -> QueryResult[ClaimForwa
         return QueryResult(index, None, watch)
     _, gateways, of_gateways = store.config_entries.all_of_type(APIGatewayConfigEntry)
     names = {gateway.name for gateway in gateways}
-    if is_branch:  # A centre of release 0.2.0 does not name its gateways.
-        names |= claim_senders(providers) or {EDGE_SERVICE}
+    if is_branch:
+        names |= claim_senders(providers)
     claims = ClaimForwarding(tuple(sorted(headers)), tuple(sorted(names)))
     return QueryResult(index, claims, watch.merged(of_gateways))
 

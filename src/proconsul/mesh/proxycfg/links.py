@@ -50,7 +50,7 @@ async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
 
 
 async def link_report(query: ProxyQuery) -> LinkReport:
-    """Returns a server's view of its links. Older servers have none, so Envoy's checks decide alone."""
+    """Returns a server's view of its links. Consul has none, so Envoy's checks decide alone."""
     query.make_optional()
     try:
         report = await query.next(methods.INTERNAL_LINKS, DCSpecificRequest())

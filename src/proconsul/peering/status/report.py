@@ -18,7 +18,6 @@ from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 WORKS, DEGRADED, UNKNOWN, FAILS = HEALTHS = "works", "degraded", "unknown", "fails"
 """From the best case to the worst. `degraded` is a warning about something that may be intended."""
 _HEALTH_OF = {Severity.CRITICAL: FAILS, Severity.UNKNOWN: UNKNOWN, Severity.WARNING: DEGRADED}
-SEVERITY_OF = {health: severity for severity, health in _HEALTH_OF.items()}
 NAMES_SHOWN_MAX = 5
 
 

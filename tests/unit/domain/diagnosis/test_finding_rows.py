@@ -20,7 +20,7 @@ from proconsul.peering.status.document import decode_peering, encode_peering
 from proconsul.rpc import methods
 from proconsul.rpc.to_branch.reports import checked_report
 
-PROBLEM_OF_0_2_0 = {
+PROBLEM = {
     "Cause": "secret-refused",
     "Part": "stream",
     "Health": "degraded",
@@ -31,7 +31,7 @@ PROBLEM_OF_0_2_0 = {
 
 
 def peering_response(**changes: object) -> ServerReport:
-    problems = {"Problems": [PROBLEM_OF_0_2_0 | changes]}
+    problems = {"Problems": [PROBLEM | changes]}
     peer = {"Name": "acme", "Health": "fails", "Role": "dialer", "Connected": False}
     return ServerReport(json.dumps({"Peers": [peer | problems]} | problems))
 
@@ -86,14 +86,14 @@ def test_a_failed_probe_gets_the_severity_of_its_position() -> None:
 @pytest.mark.parametrize(
     ("health", "severity"), [("degraded", "warning"), ("unknown", "unknown"), ("fails", "critical")]
 )
-def test_the_report_on_peers_is_exchanged_with_release_0_2_0(health: str, severity: str) -> None:
-    report = decode_peering(peering_response(Health=health))
+def test_the_report_on_peers_is_exchanged_with_release_0_3_0(health: str, severity: str) -> None:
+    report = decode_peering(peering_response(Health=health, Severity=severity))
     for row in (*report.problems, *report.peers[0].problems):
         assert row.severity == severity
         assert row.steps[0].commands == ("proconsul reload",)
     sent = json.loads(encode_peering(report).document)
     for problem in (*sent["Problems"], *sent["Peers"][0]["Problems"]):
-        assert problem.keys() >= PROBLEM_OF_0_2_0.keys()
+        assert problem.keys() >= PROBLEM.keys()
         assert problem["Health"] == health
 
 

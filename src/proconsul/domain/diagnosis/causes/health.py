@@ -6,6 +6,7 @@ machines try a new connection and their tokens.
 
 from __future__ import annotations
 
+from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
@@ -210,7 +211,17 @@ SITE_UNREPORTED = Cause(
     Component.DATACENTER,
     Severity.UNKNOWN,
     "A site responds, but does not report its findings.",
-    investigate("upgrade the servers of {datacenter}, or monitor them directly"),
+    investigate("replace the servers of {datacenter} with proconsul, or monitor them directly"),
+)
+RELEASE_OUTDATED = Cause(
+    "release-outdated",
+    Component.DATACENTER,
+    Severity.CRITICAL,
+    "An agent runs a release that is no longer supported, and may not enforce every restriction.",
+    investigate(
+        f"upgrade all agents of {{datacenter}} to proconsul {BASELINE_VERSION} first, as the changelog of"
+        " that release says, and only then to this one"
+    ),
 )
 BRANCH_REPORTS = Cause(
     "branch-reports",

@@ -80,8 +80,7 @@ KEYS_LAG = Cause(
     Severity.WARNING,
     "A datacenter lacks changes to shared keys.",
     investigate(
-        "it catches up by itself once it is connected. If it is connected, look at its other findings,"
-        " and check that its servers are newer than proconsul 0.2.0"
+        "it catches up by itself once it is connected. If it is connected, look at its other findings"
     ),
     follows_from=(*routes.CUTS, routes.OFFLINE),
 )

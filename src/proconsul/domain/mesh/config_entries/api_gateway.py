@@ -49,7 +49,7 @@ LISTENERS_MAX = 256
 HEADERS_KB_MAX = 8192
 """Envoy refuses a listener with a higher limit."""
 LATER_PROTOCOLS = ("http2", "grpc")
-"""Listeners with these serve the same as those with `http`. Consul 1.16 and release 0.2.0 lack them."""
+"""Listeners with these serve the same as those with `http`. Consul 1.16 lacks them."""
 _PORT_MAX = 65535
 _LISTENER_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 

@@ -52,7 +52,7 @@ from proconsul.util.goquote import go_quote as quote
 SERVICE_INTENTIONS = "service-intentions"
 
 REPEATED_DENIAL_CHARS_MAX = 64 * 1024
-"""In the rules of Consul's and of release 0.2.0's proxies, each allowance repeats the denials before it. This
+"""In the rules of Consul's proxies, each allowance repeats the denials before it. This
 limits their strings for one source. Envoy's patterns are up to 50 times as long."""
 _DENIAL_CHARS_MIN = 16
 

@@ -23,6 +23,7 @@ from proconsul.domain.operator.standing import StandingReport
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
+from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
 from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
@@ -78,6 +79,7 @@ class Inspector:
         found = list(self._stall())
         found += self._integrity()
         found += self._branch_obstacles()
+        found += outdated_agents(context.datacenter, self._network.gossip.lan.members())
         if is_leader := context.is_leader:
             machines, replication, signer = await gather_in_order(
                 self._machines(is_quiet), self._replication(is_quiet), signer_faults(context)

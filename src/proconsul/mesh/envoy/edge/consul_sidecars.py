@@ -1,7 +1,7 @@
 """Keeps the spellings that Consul's sidecars misread away from them (ADR 78, CVE-2024-10005).
 
-They compare paths and the names of headers as written, and relied on the edge of release 0.2.0 to normalise
-these. The gateway does not evaluate their intentions. It only asks whether those depend on a spelling.
+They compare paths and the names of headers as written. The gateway does not evaluate their intentions. It
+only asks whether those depend on a spelling.
 """
 
 from __future__ import annotations

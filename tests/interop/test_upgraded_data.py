@@ -1,4 +1,4 @@
-"""Intentions of both forms during and after a rolling upgrade from 0.2.0."""
+"""The log, the data directory and the snapshots of release 0.2.0 stay readable (ADR 76)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.intention_histories import ENTRIES, IXN
 from tests.interop.test_mixed_builds import build_in, let_lead, quorum, restart, wait_for_refusal
-from tests.support.previous_build import extract_previous
+from tests.support.previous_build import OUTDATED, extract_previous
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
@@ -25,7 +25,7 @@ def allowed(server: AgentProcess) -> set[str]:
 
 
 def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) -> None:
-    previous = build_in(extract_previous(tmp_path).parent)
+    previous = build_in(extract_previous(tmp_path, commit=OUTDATED).parent)
     with closing(Agents(tmp_path)) as agents:
         new, _, old = servers = quorum(agents, OURS, OURS, previous)
 
@@ -37,10 +37,8 @@ def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) 
         old.put("/v1/config", ENTRY)
         snapshot = old.request("GET", "/v1/snapshot")[2]
         all_allow("old", "new")
-        for leader in (old, new):
-            let_lead(leader)
-            wait_for_refusal(new, "/v1/config", ENTRY, "atomically: upgrade the server s3")
-            assert b"upgrade the server s3" in new.request("DELETE", f"{ENTRIES}/db")[2]
+        wait_for_refusal(new, "/v1/config", ENTRY, "upgrade the server s3 to 0.3.0 first")
+        assert b"upgrade the server s3" in new.request("DELETE", f"{ENTRIES}/db")[2]
         ready(restart(old, OURS, signal.SIGKILL))
         all_allow("old", "new")
         assert {row["Name"] for row in old.get(f"{ENTRIES}/db?stale")["Sources"]} == {
@@ -49,8 +47,6 @@ def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) 
             "*",
         }
         until(lambda: new.put("/v1/config", ENTRY))
-        all_allow("new")
-        ready(restart(old, previous, signal.SIGKILL))
         all_allow("new")
         new.put("/v1/snapshot", snapshot)
         all_allow("old", "new")

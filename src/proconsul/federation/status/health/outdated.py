@@ -1,0 +1,63 @@
+"""Finds the agents and sites that run a release of ours from which we no longer upgrade (ADR 76)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+
+from proconsul.compat.capabilities import TAG, Capability
+from proconsul.compat.releases import OUTDATED, proconsul_release
+from proconsul.domain.base import encode
+from proconsul.domain.diagnosis.causes.health import RELEASE_OUTDATED
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.status.vantage import Vantage, WanServer
+from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination
+from proconsul.util.errors import ProconsulError
+from proconsul.util.listing import some_names
+from proconsul.util.printable import printable
+
+
+def outdated_agents(datacenter: str, members: Iterable[Member]) -> Iterator[Finding]:
+    """Yields one finding for all living members of a LAN pool that announce too few capabilities."""
+    names = sorted(
+        printable(member.name[:128])
+        for member in members
+        if member.status is MemberStatus.ALIVE and "proconsul" in member.tags
+        if proconsul_release(Capability.from_tag(member.tags.get(TAG, ""))).is_outdated
+    )
+    if names:
+        reason = f"{OUTDATED.label} runs on {some_names(names)} in {datacenter}"
+        yield RELEASE_OUTDATED.found(reason, datacenter=datacenter)
+
+
+def outdated_site(datacenter: str) -> Finding:
+    """Returns the finding for a site with an outdated server, which cannot report that itself."""
+    reason = f"{OUTDATED.label} runs on a server of {datacenter}"
+    return RELEASE_OUTDATED.found(reason, datacenter=datacenter)
+
+
+async def probe_release(
+    server: Vantage, datacenter: str, reached: Sequence[WanServer], deadline: float
+) -> Finding | None:
+    """Returns `outdated_site` if a server of ours in another site lacks a method of the baseline.
+
+    A branch announces no capabilities in gossip, so it has to be asked. One server is enough, because an
+    upgraded one names the others. Other failures return None, since the inspection reports them.
+    """
+    asked = next((member for member in reached if member.serves_reports), None)
+    if asked is None or server.is_quiet or datacenter == server.datacenter:
+        return None
+    to = Destination(datacenter, asked.node, asked.address)
+    request = DCSpecificRequest(datacenter=datacenter, allow_stale=True, max_query_time_ns=1)
+    try:
+        async with asyncio.timeout_at(deadline):
+            await server.send(to, methods.INTERNAL_LINKS.name, encode(request), deadline)
+    except UnknownMethodError:
+        return outdated_site(datacenter)
+    except (ProconsulError, TimeoutError):
+        pass
+    return None
