@@ -27,9 +27,8 @@ class MachineOperations(ApiGroup[ClientT]):
         """Lists the enrolled machines of all datacenters.
 
         Each of the `Machines` has `Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted
-        `Services`, a `State`, and the times `Enrolled` and `Ended`. `Managed` and `Complete` are
-        false without the managed CA. `BranchServices` has the names that were granted to the
-        `Branches`.
+        `Services`, a `State`, and the times `Enrolled` and `Ended`. `Managed` is false without the
+        managed CA. `BranchServices` has the names that were granted to the `Branches`.
 
         Permissions: operator:read.
 

@@ -68,7 +68,7 @@ OPERATIONS = (
             "Lists the enrolled machines of all datacenters. Each of the `Machines` has "
             "`Datacenter`, `Node`, `Roles`, `Keys`, `Invitation`, its granted `Services`, a "
             "[`State`](../how-to/machines.md#list-the-machines), and the times `Enrolled` and "
-            "`Ended`. `Managed` and `Complete` are false without the managed CA. "
+            "`Ended`. `Managed` is false without the managed CA. "
             "`BranchServices` has the names that were granted to the `Branches`."
         ),
         needs=["operator:read"],
