@@ -194,9 +194,8 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
     cause = "release-outdated critical" if fault == "is too old" else "site-silent critical"
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
     if fault == "is too old":
-        for command in ("status", "federation status", "federation status dc3"):
-            output = " ".join(s1.as_root(command).output.split())
-            assert "agents of dc3 to proconsul 0.3.0 first" in output
+        for result in (s1.as_root("status"), s1.status(), s1.try_run("federation status dc3")):
+            assert "agents of dc3 to proconsul 0.3.0 first" in " ".join(result.output.split())
 
 
 @starts_from(client_in_secondary)

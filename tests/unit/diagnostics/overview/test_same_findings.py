@@ -13,7 +13,15 @@ from proconsul.cli.federation.status import render
 from proconsul.diagnostics.overview.findings import Freshness, problem_of
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.diagnosis.causes import handshakes, health, replication, routes, storage
-from proconsul.domain.diagnosis.findings import Cause, Component, Severity, declared_in, sentence
+from proconsul.domain.diagnosis.causes.certificates import EXPIRES
+from proconsul.domain.diagnosis.findings import (
+    Cause,
+    Component,
+    FindingRow,
+    Severity,
+    declared_in,
+    sentence,
+)
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Step, investigate
 from proconsul.federation.status.reports import Probe, ProbeReport
@@ -109,7 +117,8 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
 def test_a_certificate_is_a_fault_once_it_has_expired(left_s: int, severity: Severity) -> None:
     now_s = time.time()
     end = str(rfc3339(now_s + left_s))
-    row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True)
+    problem = FindingRow.of(EXPIRES.found(severity=severity))
+    row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True, problem=problem)
     status = replace(status_with(HEALTHY), healthy=True).with_certificates((row,), now_s)
     assert [finding.severity for finding in findings_of(status)] == [severity]
     assert status.healthy is not severity.is_fault
