@@ -27,10 +27,13 @@ def minor_release(version: str) -> tuple[int, ...]:
 
 
 def mentions_of(releases: list[str]) -> re.Pattern[str]:
-    """Matches `0.2.0` and `release 0.2`, but no address, and not `0.2 s` or `memberlist 0.2.2`."""
+    """Matches `0.2.0` and `release 0.2`, but no address, and not `0.2 s` or `memberlist 0.2.2`.
+
+    `0.3.0 or later` is a requirement, and not a fallback.
+    """
     full = "|".join(map(re.escape, releases))
     short = "|".join(re.escape(release.rpartition(".")[0]) for release in releases)
-    return re.compile(rf"(?<![\d.])({full})(?!\.?\d)|([Rr]elease|proconsul) ({short})(?!\d)")
+    return re.compile(rf"((?<![\d.])({full})|([Rr]elease|proconsul) ({short}))(?!\.?\d| or later)")
 
 
 def scopes(name: str, text: str) -> Iterator[range]:
@@ -105,6 +108,7 @@ def test_no_fallback_has_expired_or_lacks_a_deadline() -> None:
         ('a = 1\n"""Remove in 0.5.0."""\nb = 2\n"""For 0.2.0."""', "0.4.0", "names a release"),
         ('def read():\n    """Permanent, for stored data."""\n    return "0.2.0"', "9.0.0", ""),
         ('"""Remove in 0.5.0."""\nx = "0.3.0"', "0.4.0", ""),
+        ('x = "start it with release 0.3.0 or later"', "0.4.0", ""),
         ("# 10.2.0.1, 0.2.0.9, memberlist 0.2.2, and 0.2 s", "0.4.0", ""),
     ],
 )
