@@ -109,7 +109,7 @@ class Program:
             kind: dials(partial(self._login, kind)) for kind in ("jwks", "oidc", "kubernetes")
         }
         if is_loaded:
-            trials["RPC"] = dials(self._rpc, (self.absent.address, 8300))
+            trials["RPC"] = dials(self._rpc, (self.absent.address, 8300), repeats=True)
             trials |= {
                 f"{kind} check": dials(partial(self._check, kind))
                 for kind in ("HTTP", "GRPC", "H2PING")
@@ -138,10 +138,7 @@ class Program:
         return False
 
     def _rpc(self, _port: int) -> None:
-        for _ in range(
-            3
-        ):  # a call may share a background task's attempt from before the port was open
-            self.client.request("GET", "/v1/status/leader")
+        self.client.request("GET", "/v1/status/leader")
 
     def _command(self, port: int) -> None:
         files = self.files

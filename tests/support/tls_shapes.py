@@ -182,16 +182,25 @@ def is_accepted_by(
     files: Files,
     client: Callable[[int], object],
     address: tuple[str, int] = ("127.0.0.1", 0),
+    *,
+    repeats: bool = False,
 ) -> bool:
-    """Serves as the peer while `client(port)` runs. Returns True if application data arrived."""
+    """Serves as the peer while `client(port)` runs. Returns True if application data arrived.
+
+    With `repeats`, the client runs again until it has connected, which it may not do during a backoff.
+    """
     context = peer_context(shape, files, ssl.PROTOCOL_TLS_SERVER)
     received = b""
     context.set_alpn_protocols(["http/1.1", "h2"])
     with ThreadPoolExecutor(1) as pool, socket.create_server(address) as listener:
         running = pool.submit(client, listener.getsockname()[1])
-        while not running.done():
+        while repeats or not running.done():
             if not select.select([listener], [], [], 0.02)[0]:
+                if repeats and running.done():
+                    running.result()
+                    running = pool.submit(client, listener.getsockname()[1])
                 continue
+            repeats = False
             with suppress(OSError), listener.accept()[0] as plain:
                 plain.settimeout(30)
                 if plain.recv(1, socket.MSG_PEEK) == b"\3":  # RPC announces TLS with this byte

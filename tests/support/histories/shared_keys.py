@@ -68,9 +68,13 @@ class SharedKeys:
                         await context.call(methods.TXN_APPLY, request)
                 await asyncio.sleep(1)
 
+        async def start(machine: Machine, context: Any) -> None:
+            context.spawn("shared-writes", write(machine, context))
+
         for machine, server in self._servers():
             if server.context.is_leader and server.store.tables.shared_prefixes:
-                machine.wait(_start(server.context, write(machine, server.context)), unit="agent")
+                # It does not wait, because the machine may be paused.
+                machine.running["agent"].create_task(start(machine, server.context))
 
     def _servers(self) -> Iterator[tuple[Machine, Any]]:
         for machine in self._ledger.machines if self._is_on else ():
@@ -125,7 +129,3 @@ class SharedKeys:
             assert sim.is_read_only(machine) == is_copy, (
                 f"{machine} has the wrong role for the keys"
             )
-
-
-async def _start(context: Any, work: Any) -> None:
-    context.spawn("shared-writes", work)
