@@ -27,7 +27,6 @@ class Till(socketserver.StreamRequestHandler):
 socketserver.ThreadingTCPServer(("127.0.0.1", 8080), Till).serve_forever()
 '"""
 """The command `d` starts an endless download. After any other, it half-closes, and prints the upload."""
-NO_LEGACY = 'Kind = "proxy-defaults" Name = "global" Config { refuse_legacy_tunnels = true }'
 DOWNLOADS = (
     "(exec 7<> /dev/tcp/127.0.0.1/5001; echo d >&7; test $(timeout 3 head -c9 <&7 | wc -c) = 9)"
 )
@@ -55,9 +54,6 @@ def test_a_half_closed_call_goes_on_and_a_broken_one_is_an_error(tmp_path: Path)
 
         with _call(hub, b"u") as upload:
             assert upload.recv(1) == b""
-            hub.run("ss -Htln sport 8309 | grep .")
-            hub.run(f"echo '{NO_LEGACY}' | proconsul config write -")
-            hub.until("! ss -Htln sport 8309 | grep .")
             time.sleep(5)
             upload.sendall(b"late data")
         shop.until("grep 'late data' till.log")

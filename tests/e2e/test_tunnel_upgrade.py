@@ -1,13 +1,13 @@
-"""Outbound-only branches of release 0.2.0 upgrade under calls, in any order (ADR 79)."""
+"""Outbound-only branches of release 0.3.0 upgrade under calls, in any order (ADR 79)."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
 
-from proconsul.mesh.envoy.legacy_tunnels.relay import STAND_IN_PORT
 from tests.e2e.nat_sites import nat_sites
 from tests.e2e.setup_federation import Node
 from tests.e2e.test_outbound_only import WRITE, _add_service
@@ -39,6 +39,7 @@ while not time.sleep(0.5):
         print("failed")
 '"""
 """Twice a second, it uses both a new connection and a lasting one."""
+ENDED_SESSIONS = "grep 'a tunnel of .* has ended' connect.log | wc -l"
 
 
 def _failures(hub: Node, names: list[str]) -> dict[str, int]:
@@ -51,16 +52,25 @@ def _failures(hub: Node, names: list[str]) -> dict[str, int]:
     return {name: int(hub.run(f"grep failed {name}.calls | wc -l")) for name in names}
 
 
-def _upgrade(node: Node, hub: Node, online: list[str]) -> None:
-    """The agent's restart loses no call. That of a site's only gateway affects only that site."""
+def _upgrade_agent(node: Node, hub: Node, online: list[str]) -> None:
+    """No call is lost, and no session of a splicer ends."""
     before = _failures(hub, online)
+    sessions = hub.run(ENDED_SESSIONS)
     node.stop("agent", signal="TERM")
     node.run("BUILD=")
     node.start("agent")
     node.wait_until_ready()
+    node.until("! ss -Htln sport 8309 | grep . && ! ss -Hxl | grep proconsul-tunnel-exit")
     time.sleep(5)
     assert _failures(hub, online) == before
+    assert hub.run(ENDED_SESSIONS) == sessions
+
+
+def _upgrade_gateway(node: Node, hub: Node, online: list[str]) -> None:
+    """The restart of a site's only gateway affects only that site."""
+    before = _failures(hub, online)
     node.stop("connect", signal="TERM")
+    node.run("BUILD=")
     node.start("connect")
     after = _failures(hub, online)
     print(
@@ -70,12 +80,14 @@ def _upgrade(node: Node, hub: Node, online: list[str]) -> None:
     assert affected == (online if node is hub else [node.datacenter])
 
 
-def _expect_legacy_sites(hub: Node, count: int) -> None:
-    stand_ins = f"ss -Htn state established sport {STAND_IN_PORT} | awk '{{print $3}}' | sort -u"
-    hub.until(f"test $({stand_ins} | wc -l) = {count}")
-
-
-def test_sites_upgrade_before_the_hub_after_it_and_after_an_absence(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "steps",
+    [(_upgrade_agent, _upgrade_gateway), (_upgrade_gateway, _upgrade_agent)],
+    ids=["agents first", "gateways first"],
+)
+def test_sites_upgrade_before_the_hub_after_it_and_after_an_absence(
+    tmp_path: Path, steps: Sequence[Callable[[Node, Node, list[str]], None]]
+) -> None:
     with nat_sites(tmp_path, *PORTS, build=extract_previous(tmp_path)) as (hub, sites):
         before, after, away = sites
         for site in sites:
@@ -91,11 +103,13 @@ def test_sites_upgrade_before_the_hub_after_it_and_after_an_absence(tmp_path: Pa
         _failures(hub, [*PORTS])
         away.stop()
 
-        for node, legacy_sites in ((before, 2), (hub, 1), (after, 0)):
-            _upgrade(node, hub, ["before", "after"])
-            _expect_legacy_sites(hub, legacy_sites)
+        for node in (before, hub, after):
+            for step in steps:
+                step(node, hub, ["before", "after"])
+        logged = hub.run("cat connect.log")
+        time.sleep(10)
+        assert hub.run("cat connect.log") == logged, "the relay logs for the absent site"
         away.start()
-        _expect_legacy_sites(hub, 1)
-        _upgrade(away, hub, [*PORTS])
-        _expect_legacy_sites(hub, 0)
+        for step in steps:
+            step(away, hub, [*PORTS])
         hub.until("proconsul federation status")

@@ -132,7 +132,6 @@ async def running_envoy(
     folder: Path,
     *,
     drains_quickly: bool = False,
-    has_tunnels: bool = False,
     splicer_directory: str = "",
     workers: int = 1,
 ) -> AsyncIterator[EnvoyProcess]:
@@ -148,12 +147,11 @@ async def running_envoy(
         XdsAddress("127.0.0.1", xds_port),
         admin,
         token="a-token",
-        has_tunnels=has_tunnels,
         splicer_directory=splicer_directory,
     )
     config = folder / f"{proxy_id}.json"
     document = json.loads(bootstrap.as_json())
-    if has_tunnels:
+    if splicer_directory:
         document.setdefault("stats_config", {})["stats_matcher"] = statistics_matcher()
     config.write_text(json.dumps(document))
     log = folder / f"{proxy_id}.log"

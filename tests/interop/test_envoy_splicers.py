@@ -1,11 +1,11 @@
-"""Tunnels between real Envoys and splicers: hostile ends, broken transfers and older gateways (ADR 79)."""
+"""Tunnels between real Envoys and splicers: hostile ends and broken transfers (ADR 79)."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -24,8 +24,8 @@ from proconsul.mesh.envoy.link_checks import IDLE_INTERVAL_S
 from proconsul.mesh.splicer import protocol
 from proconsul.mesh.splicer_plan import RELAYED_PORT, SERVICES_PORT
 from tests.interop.envoy_support import Client, connect, eventually
-from tests.interop.test_envoy_tunnels import HELLO, download_slowly, plain_service, send
 from tests.interop.tunnel_support import (
+    HOST,
     Gateway,
     Sites,
     running_sites,
@@ -36,18 +36,60 @@ from tests.interop.tunnel_support import (
 from tests.support.simulation.envoy import MARK
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
+HELLO = client_hello(service_in("shop"))
 
 
 @pytest.fixture
 async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
     async with running_sites(tmp_path) as running:
-        running.has_splicers = True
         yield running
 
 
+async def send(address: tuple[str, int], hello: bytes = HELLO) -> Client:
+    client = Client(*await asyncio.open_connection(*address))
+    client.writer.write(hello)
+    return client
+
+
+@asynccontextmanager
+async def plain_service(
+    sites: Sites, respond: Callable[[Client], Awaitable[None]]
+) -> AsyncIterator[Gateway]:
+    """Yields the relay. The service in shop reads `HELLO`, responds without TLS, and closes."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError, EOFError):
+            await reader.readexactly(len(HELLO))
+            await respond(Client(reader, writer))
+        writer.close()
+
+    async with await asyncio.start_server(serve, HOST, 0) as server:
+        sites.backend.port = server.sockets[0].getsockname()[1]
+        hub, _ = await sites.start("hub", "shop")
+        await hub.envoy.shows("/stats?usedonly&filter=shop", "health_check.success")
+        yield hub
+
+
+async def download_slowly(sites: Sites, size: int) -> int:
+    """Returns how many bytes arrive from a service that sends `size` and closes. Raises OSError."""
+
+    async def respond(caller: Client) -> None:
+        caller.writer.write(bytes(size))
+
+    async with plain_service(sites, respond) as hub:
+        client = await send(hub.address)
+        await asyncio.sleep(3)
+        received = 0
+        while data := await client.reader.read(100_000):
+            received += len(data)
+            await asyncio.sleep(0.01)
+        await client.close()
+    return received
+
+
 async def has_spares(relay: Gateway, sessions: int = 1) -> None:
-    """Waits for the control connection and the four spares of each session, and for no legacy tunnel."""
-    await eventually(lambda: relay.tap.spares >= 5 * sessions and not relay.tap.tunnels, "spares")
+    """Waits for the control connection and the four spares of each session."""
+    await eventually(lambda: relay.tap.spares >= 5 * sessions, "spares")
 
 
 async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> bytes:
@@ -156,7 +198,6 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sit
     assert await hub.count("health_check.success") > passed
     assert len(hub.tap.seen) < 650
     assert shop.envoy.log.read_text() == logged
-    assert await shop.count("tunnel-relay.*cx_total") < 5
     hub.tap.forget()
     await asyncio.sleep(14)
     assert await works(await sites.attempt(hub, "shop"))
@@ -222,26 +263,36 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("order", [("hub", "shop"), ("shop", "hub")], ids="-".join)
-async def test_the_legacy_tunnel_is_used_only_while_one_end_needs_it(
-    sites: Sites, order: tuple[str, str]
+async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
+    sites: Sites,
 ) -> None:
-    await sites.start(order[0])
-    sites.has_splicers = False
-    (later,) = await sites.start(order[1])
-    hub = sites.gateways["hub"]
-    for has_splicer in (True, False):
-        assert await works(await sites.call(hub, "shop"))
-        assert hub.tap.tunnels == has_splicer
-        await asyncio.sleep(8)
-        later.envoy.process.kill()
-        later.envoy.process.wait()
-        sites.has_splicers = has_splicer
-        await sites.run(later)
-        if has_splicer:
-            await has_spares(hub)
+    shop = await sites.register("shop")
+    leaf = shop.leaf
+    shop.leaf = None
+    (hub,) = await sites.start("hub")
+    await sites.run(shop)
+    assert await works(await sites.call(shop, "hub"))
+    assert await sites.attempt(hub, "shop") is None
+    shop.leaf = leaf
+    sites.configure()
+    await sites.call(hub, "shop")
+    shop.leaf = None  # as when its agent restarts while the CA is down
+    await sites.register("ship")
+    await shop.has_settled("ship")
+    hub.tap.close()
     assert await works(await sites.call(hub, "shop"))
-    assert hub.tap.tunnels == 1
+
+
+@pytest.mark.extended
+async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None:
+    await sites.register("shop")
+    (hub,) = await sites.start("hub")
+    logged = hub.envoy.log.read_text()
+    failed = await hub.count("health_check.failure")
+    assert await sites.attempt(hub, "shop") is None
+    while await hub.count("health_check.failure") < failed + 4:  # noqa: ASYNC110 - no event
+        await asyncio.sleep(0.2)
+    assert hub.envoy.log.read_text() == logged
 
 
 @pytest.mark.extended

@@ -8,15 +8,12 @@ import re
 import socket
 import ssl
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from ctypes import addressof, create_string_buffer
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
-
-from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from envoy.config.listener.v3.listener_pb2 import Listener
 
 from proconsul.dev.ports import free_port
 from proconsul.domain.federation.gateway_banner import Banner
@@ -34,11 +31,10 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
-from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, tunnel_id
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
-from proconsul.mesh.splicer.launch import SplicerProcess, spawn_splicer
+from proconsul.mesh.splicer.launch import spawn_splicer
 from tests.interop.envoy_support import (
     FROM_LOOPBACK,
     Client,
@@ -69,8 +65,6 @@ class Tap:
     def __init__(self, target: tuple[str, int]) -> None:
         self.port = free_port()
         self.seen = bytearray()
-        self.tunnels = 0
-        """How many legacy tunnels are open."""
         self._of_splicers: set[asyncio.StreamWriter] = set()
         self._forgotten: set[asyncio.StreamWriter] = set()
         self._target = target
@@ -88,10 +82,7 @@ class Tap:
         onward.write(hello)
         if b"spare-" in hello:
             self._of_splicers.add(writer)
-        is_tunnel = b"proconsul-tunnel" in hello and b"spare-" not in hello
-        self.tunnels += is_tunnel
         await asyncio.gather(self._copy(reader, onward), self._copy(back, writer))
-        self.tunnels -= is_tunnel
         self._of_splicers.discard(writer)
 
     @property
@@ -137,7 +128,7 @@ class Gateway:
     address: tuple[str, int] = field(default_factory=lambda: (HOST, free_port()))
     leaf: IssuedCert | None = None
     is_healthy: bool = True
-    splicer: SplicerProcess | None = None
+    splicer_directory: str = "/not-started"
     envoy: EnvoyProcess = field(init=False)
     tap: Tap = field(init=False)
 
@@ -172,15 +163,8 @@ class Sites:
         self.anchors = {name: self.signers[name].pem for name in BRANCHES}
         self.trust = ProxyTrust(DOMAIN, self.root.pem, branches=self.anchors)
         self.gateways: dict[str, Gateway] = {}
-        self.has_splicers = False
-        """Whether the next gateways start with one."""
         self.options = ProxyOptions()
         self.backend = tls_echo("web", list(map(service_in, RELAYS + BRANCHES)), folder)
-        self.edit_listener: Callable[[Listener], None] = lambda _: None
-        self.edit_cluster: Callable[[Cluster], None] = lambda _: None
-        """These two take a remedy out of the generated resources."""
-        self.greeted: list[ssl.SSLSocket] = []
-        """The connections of `greet`."""
         self._folder = folder
         self._stack = stack
         self._source = source
@@ -207,18 +191,17 @@ class Sites:
         return gateway
 
     async def run(self, gateway: Gateway, workers: int = 1) -> None:
-        gateway.splicer = spawn_splicer() if self.has_splicers else None
-        if gateway.splicer:
-            self._stack.callback(os.waitpid, gateway.splicer.pid, 0)
-            self._stack.callback(gateway.splicer.lifeline.close)
+        splicer = spawn_splicer()
+        gateway.splicer_directory = splicer.directory
+        self._stack.callback(os.waitpid, splicer.pid, 0)
+        self._stack.callback(splicer.lifeline.close)
         self.configure()
         envoy = running_envoy(
             gateway.name,
             self._plane.ports[0],
             self._folder,
             drains_quickly=True,
-            has_tunnels=True,
-            splicer_directory=gateway.splicer.directory if gateway.splicer else "",
+            splicer_directory=gateway.splicer_directory,
             workers=workers,
         )
         gateway.envoy = await self._stack.enter_async_context(envoy)
@@ -232,17 +215,7 @@ class Sites:
             built = mesh_gateway_resources(self._snapshot(gateway), Assembly())
             built = apply_options(built, self.options, Assembly())
             assert not built.problems
-            rows = (row for by_name in built.by_type.values() for row in by_name.values())
-            self._source.set(gateway.name, ResourceSet.of(map(self._edited, rows)))
-
-    def _edited(self, resource: XdsResource) -> XdsResource:
-        if resource.type_url == LISTENER:
-            self.edit_listener(listener := Listener.FromString(resource.body))
-            return XdsResource.of(resource.name, listener)
-        if resource.type_url == CLUSTER:
-            self.edit_cluster(cluster := Cluster.FromString(resource.body))
-            return XdsResource.of(resource.name, cluster)
-        return resource
+            self._source.set(gateway.name, built)
 
     def _snapshot(self, gateway: Gateway) -> MeshGatewaySnapshot:
         here = gateway.datacenter
@@ -263,7 +236,7 @@ class Sites:
             wan_federation=True,
             banner=Banner.READY,
             sources=FROM_LOOPBACK,
-            splicer_directory=gateway.splicer.directory if gateway.splicer else "",
+            splicer_directory=gateway.splicer_directory,
             tunnels=GatewayTunnels(
                 gateway.id,
                 Leaf("mesh-gateway", issued.cert_pem, issued.private_key_pem) if issued else None,
@@ -309,37 +282,6 @@ class Sites:
             (path := self._folder / "hostile.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
             context.load_cert_chain(path)
         return context
-
-    async def greet(
-        self,
-        hub: Gateway,
-        entrance: str,
-        leaf: IssuedCert | None,
-        node: str,
-        cluster: str,
-        *,
-        prefix: bytes = b"",
-    ) -> bool:
-        """Opens a tunnel as a hostile spoke would. Returns True if the relay accepts it."""
-        context = self.hostile_context(leaf)
-        claims = {"node": node, "cluster": cluster, "tenant": cluster}
-        headers = "".join(
-            f"x-envoy-reverse-tunnel-{kind}-id: {name}\r\n" for kind, name in claims.items()
-        )
-        request = f"GET /reverse_connections/request HTTP/1.1\r\nHost: hub\r\n{headers}\r\n"
-
-        def send() -> bool:
-            with suppress(OSError):
-                plain = socket.create_connection(hub.address, 30)
-                plain.sendall(prefix)
-                connection = context.wrap_socket(plain, server_hostname=entrance)
-                self._stack.callback(connection.close)
-                self.greeted.append(connection)
-                connection.sendall(request.encode())
-                return connection.recv(4096).startswith(b"HTTP/1.1 200")
-            return False
-
-        return await asyncio.to_thread(send)
 
 
 async def works(client: Client | None) -> bool:

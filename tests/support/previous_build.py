@@ -10,8 +10,8 @@ import pytest
 
 from proconsul.compat.capabilities import Capability
 
-PREVIOUS = "ebf0695aa"
-"""Release 0.2.0."""
+PREVIOUS = "78fef59ed"
+"""Release 0.3.0."""
 
 
 def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS) -> Path:

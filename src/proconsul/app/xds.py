@@ -76,7 +76,6 @@ def start_xds(
                 proxy_id,
                 token,
                 domain,
-                has_tunnels=envoy.has_tunnels,
                 splicer_directory=envoy.splicer_directory,
                 envoy_version=envoy.version,
             )

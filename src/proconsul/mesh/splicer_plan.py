@@ -6,6 +6,7 @@ The agent may be of a later release than the splicer. So fields are only ever ad
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import NamedTuple
 
 PLAN_SOCKET = "plan"
@@ -14,7 +15,7 @@ APPLIED = b"applied\n"
 SERVICES_PORT = 8307
 SERVERS_PORT = 8308
 RELAYED_PORT = 8306
-"""The ports of a stand-in. At a site, the exit has the first, and the legacy gate has the second."""
+"""The ports of a stand-in. At a site, the exit has the first."""
 VISITOR_HINT = "proconsul-visitor"
 """An API or ingress gateway offers this ALPN name, so that its calls count against the budget of visitors."""
 LABEL_TLV = 0xE0
@@ -29,9 +30,6 @@ class SiteGateway(NamedTuple):
     """The Unix socket to which Envoy passes only that gateway's authenticated connections."""
     host: str
     """The loopback address of its stand-in."""
-    legacy_host: str = ""
-    legacy_port: int = 0
-    """The stand-in of its legacy tunnel, if any."""
 
 
 class RelayGateway(NamedTuple):
@@ -44,8 +42,6 @@ class RelayGateway(NamedTuple):
     host: str
     port: int
     exit_host: str
-    legacy_host: str = ""
-    """The loopback address that Envoy dials for its legacy tunnel, if any."""
 
 
 class SplicerPlan(NamedTuple):
@@ -54,13 +50,14 @@ class SplicerPlan(NamedTuple):
     sites: tuple[SiteGateway, ...] = ()
     relays: tuple[RelayGateway, ...] = ()
 
-    def encode(self) -> bytes:
-        """Returns one line of JSON."""
-        return json.dumps(self).encode() + b"\n"
+    def encode(self, suffixes: Mapping[SiteGateway | RelayGateway, tuple[str | int, ...]]) -> bytes:
+        """Returns one line of JSON. `suffixes` has further fields for splicers of another release."""
+        tables = [[(*row, *suffixes.get(row, ())) for row in rows] for rows in self]
+        return json.dumps(tables).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> SplicerPlan:
-        """Ignores the fields of later releases. Raises ValueError or TypeError."""
+        """Ignores the fields of other releases. Raises ValueError or TypeError."""
         sites, relays, *_ = json.loads(line)
         return cls(
             tuple(SiteGateway(*row[: len(SiteGateway._fields)]) for row in sites),

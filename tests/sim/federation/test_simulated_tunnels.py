@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from proconsul.mesh.envoy import tunnels
+from proconsul.mesh.envoy_process import launcher
 from tests.sim.federation.layouts import outbound_sites, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
@@ -57,3 +58,19 @@ def test_the_certificate_of_another_datacenter_opens_no_tunnel(federation: Feder
         federation.sleep(20)
         assert federation["t1"] not in federation["s1"].tunnelled()
     federation.until(lambda: federation["t1"] in federation["s1"].tunnelled(), 5)
+
+
+@starts_from(outbound_sites)
+def test_a_gateway_without_a_splicer_is_named_with_its_remedy(federation: Federation) -> None:
+    primary = federation["s1"]
+    for machine in (primary, federation["t1"], federation["u1"]):
+        with mock.patch.object(launcher, "start_splicer", side_effect=OSError):
+            machine.restart("gateway")
+            federation.sleep(120)
+        for output in (machine.status().output, primary.status().output):
+            print(output)
+            text = " ".join(output.split())
+            assert f"the gateway of {machine.datacenter} on {machine.name} needs tunnels" in text
+            assert "`connect envoy` of release 0.3.0 or later" in text
+        machine.restart("gateway")
+        federation.until(lambda: primary.status().status == 0)

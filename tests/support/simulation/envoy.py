@@ -27,7 +27,7 @@ from tests.support.simulation import envoy_rules as rules
 from tests.support.simulation.envoy_checks import CheckedCluster
 from tests.support.simulation.envoy_leases import LeasedConnections
 from tests.support.simulation.envoy_tls import secure
-from tests.support.simulation.envoy_tunnels import Tunnels, is_legacy
+from tests.support.simulation.envoy_tunnels import Tunnels
 from tests.support.simulation.kernel import current
 from tests.support.simulation.network import Trail
 
@@ -49,7 +49,6 @@ class Envoy:
         self._id = json.loads(bootstrap)["node"]["id"]
         token = re.search(rb'"x-consul-token",\s*"value": "(.*?)"', bootstrap)
         self._token = token[1].decode() if token else ""
-        self._has_tunnels = b"envoy.bootstrap.reverse_tunnel" in bootstrap
         self._splicer = json.loads(bootstrap)["node"].get("metadata", {}).get("splicer", "")
         self.resources = ResourceSet()
         self.secrets: dict[str, Any] = {}
@@ -83,7 +82,7 @@ class Envoy:
                     self._token,
                     known[0] if known else "",
                     "",
-                    EnvoyTraits(self._has_tunnels, (), self._splicer),
+                    EnvoyTraits(splicer_directory=self._splicer),
                 )
             ) as updates:
                 async for resources in updates:
@@ -96,7 +95,7 @@ class Envoy:
         process = self._process
         self.secrets.update(resources.of_type(SECRET))
         listeners = [self._get(LISTENER, name) for name in resources.of_type(LISTENER)]
-        self._listeners = {rules.address(row): row for row in listeners if not is_legacy(row)}
+        self._listeners = {rules.address(row): row for row in listeners}
         for address in self._ports.keys() - self._listeners.keys():
             self._ports.pop(address).close()
         for address in self._listeners.keys() - self._ports.keys():

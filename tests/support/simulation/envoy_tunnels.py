@@ -1,7 +1,6 @@
 """The real splicer on simulated connections, in the process of its Envoy (ADR 79).
 
-Only the sockets and the copying are replaced. All simulated gateways have a splicer, so the legacy tunnel
-is left out.
+Only the sockets and the copying are replaced.
 """
 
 from __future__ import annotations
@@ -29,10 +28,6 @@ CHECK_S = 2.0
 """A health check fails if the site has owed a response for this long."""
 _TRAILS: dict[bytes, Trail] = {}
 """Those of the calls that are on their way from one splicer to the other."""
-
-
-def is_legacy(listener: Any) -> bool:
-    return listener.name.startswith(("tunnel~", "tunnel-relay~"))
 
 
 @contextmanager

@@ -134,7 +134,8 @@ class DatacenterStatus:
         self._leader = first[0] or ""
         self._whole_route = first[1]
         self._through = dict(zip(self._gateways, rest, strict=False))
-        obstacle = self._group.tunnel_obstacle({o.banner for o in self._through.values()})
+        stated = {gateway.address: outcome.banner for gateway, outcome in self._through.items()}
+        obstacle = self._group.tunnel_obstacle(stated)
         self.route = replace(self.route, tunnel_obstacle=obstacle)
         self._servers = rest[len(self._gateways) :]
         # A spoke does not ping the servers of branches (ADR 66), so the probe gives their status.

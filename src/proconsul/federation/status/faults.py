@@ -5,7 +5,7 @@ This module decides nothing.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.rpc.dialer import DialStage
-from proconsul.util.address import host_port
+from proconsul.util.address import Address, host_port
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
@@ -206,22 +206,33 @@ class GatewayGroup(Struct, frozen=True):
             suspects=suspects,
         )
 
-    def tunnel_obstacle(self, banners: Collection[Banner | None]) -> Failure | None:
-        """Returns why these gateways can have no tunnels, if one of them states it in its banner."""
+    def tunnel_obstacle(self, banners: Mapping[Address, Banner | None]) -> Failure | None:
+        """Returns why these gateways can have no tunnels, if one of them states it in its banner.
+
+        `banners` are by the address that was dialled. If that is a gateway's own, only this one is named.
+        """
         name = self.datacenter
-        if Banner.TUNNELS_UNSUPPORTED in banners:
+        if Banner.TUNNELS_UNSUPPORTED in banners.values():
+            group = self._stating(Banner.TUNNELS_UNSUPPORTED, banners)
             cause = routes.TUNNELS_UNSUPPORTED
-            problem = "its Envoy was started without support for them"
-            first = self.restart()
-        elif Banner.TUNNELS_UNCERTIFIED in banners:
+            problem = (
+                "it has no splicer, which only `connect envoy` of release 0.3.0 or later starts"
+            )
+            first = group.restart()
+        elif Banner.TUNNELS_UNCERTIFIED in banners.values():
+            group = self._stating(Banner.TUNNELS_UNCERTIFIED, banners)
             cause = routes.TUNNELS_UNCERTIFIED
             problem = "it has no certificate for them"
             first = wait("the gateway requests one automatically")
         else:
             return None
-        reason = f"{self.name} needs tunnels for an outbound-only datacenter, but {problem}"
+        reason = f"{group.name} needs tunnels for an outbound-only datacenter, but {problem}"
         remedy = first + provided(NO_HELP, cause.remedy_for(datacenter=name))
         return Failure.at(DialStage.SNI, cause, reason, remedy, gateway_of=name)
+
+    def _stating(self, banner: Banner, banners: Mapping[Address, Banner | None]) -> GatewayGroup:
+        rows = [row for row in self.rows if banners.get(row.best_address(wan=False)) is banner]
+        return replace(self, rows=rows or self.rows)
 
     def no_tunnel(self, relay: GatewayGroup) -> Failure:
         """These gateways are outbound-only, and those of `relay` do not reach them."""

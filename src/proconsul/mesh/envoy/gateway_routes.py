@@ -61,9 +61,7 @@ class GatewayRoute:
     """With relays: the server name by which Envoy checks the route."""
     has_transit: bool = False
     is_tunnelled: bool = False
-    """True if the destination is outbound-only."""
-    is_spliced: bool = False
-    """True if `endpoints` are stand-ins of the splicer."""
+    """True if the destination is outbound-only, so that `endpoints` are stand-ins of the splicer."""
     round_trip_ms: int = 0
     """The step for the slowest of the routes there."""
     direct_check_name: str = ""
@@ -204,7 +202,7 @@ def route_listeners(
         chains.append(sni_chain(name, remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
         chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
-    # Other options would replace the listener of a gateway that release 0.2.0 has started, and cut its calls.
+    # Other options would replace the listener of a running gateway, and cut its calls (ADR 82).
     options = [*clusters.wan_options(), tunnels.short_send_queue()] if has_splicer else ()
     return listeners.gateway_listeners(binds, "mesh_gateway", chains, options)
 

@@ -150,14 +150,15 @@ class MeshGatewaySnapshot:
     """A rise ends the open connections from other datacenters to our services."""
     tunnels: GatewayTunnels | None = None
     splicer_directory: str = ""
-    """It is empty if the gateway has no splicer."""
+    """It is empty if the gateway has no splicer, and therefore no `tunnels`."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
     planner = TunnelPlanner(assembly, snapshot.splicer_directory)
     snapshot = _add_tunnels(assembly, planner, snapshot)
-    planner.add_plan()
+    if snapshot.splicer_directory:
+        planner.add_plan()
     routes: dict[str, GatewayRoute] = {}
     for route in _routes(snapshot):
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
@@ -203,7 +204,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         bool(snapshot.splicer_directory),
     )
     if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
-        planner.add_exit(assembly.resources[-1], snapshot.tunnels.own_id)
+        planner.add_exit(assembly.resources[-1])
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):
         add_transit(
             assembly,
@@ -228,10 +229,10 @@ def _add_tunnels(
     add_secrets(assembly, tunnels)
     for relay in tunnels.relays:
         gateways = by_name[relay.name].gateways
-        planner.add_relay(relay, gateways, snapshot.datacenter, tunnels.own_id)
+        planner.add_relay(relay, gateways, tunnels.own_id)
     spokes = {spoke: by_name[spoke.name].tunnelled for spoke in tunnels.spokes}
     stand_ins = planner.add_spokes(
-        min(snapshot.binds), spokes, accepts_legacy=tunnels.accepts_legacy
+        min(snapshot.binds), spokes, has_blank_suffixes=tunnels.has_blank_suffixes
     )
     for spoke, tunnelled in spokes.items():
         found = [row for row in tunnelled if row.id in stand_ins]
@@ -372,7 +373,6 @@ def _with_relays(
         route,
         has_transit=to.has_transit,
         is_tunnelled=bool(to.tunnelled),
-        is_spliced=bool(to.tunnelled and snapshot.splicer_directory),
         check_name=check_name,
     )
     if to.next_hops == (to.name,) and not route.is_public:

@@ -109,7 +109,7 @@ def apply_options(resources: ResourceSet, options: ProxyOptions, assembly: Assem
         for name, resource in by_name.items():
             if type_url == LISTENER:
                 _add_listener(assembly, resource, options, tracing)
-            elif type_url == CLUSTER and not name.startswith(tunnels.FIXED_CLUSTERS):
+            elif type_url == CLUSTER and not name.startswith(tunnels.FIXED_CLUSTER_PREFIX):
                 assembly.add(name, _cluster, resource, options)
             elif type_url == ROUTE and options.validates_clusters:
                 assembly.add(name, _validating_routes, resource)

@@ -43,8 +43,6 @@ UNLOGGED = frozenset(
     {CHECKS, tunnels.STATISTICS, f"mesh_gateway.{TRANSIT}", f"mesh_gateway.{ONWARD}"}
 )
 """The statistics prefixes of filters without access logs. The last listener logs each relayed stream."""
-TUNNELLED_CALLS_MAX = 448
-"""Without a splicer, four chains lead from other gateways into a legacy tunnel, and leave an eighth free."""
 SPLICED_CALLS_MAX = 6144
 """It exceeds a site's budgets, because only the splicer can evict an unfinished handshake."""
 CHECKS_RESERVED = 1024
@@ -89,9 +87,7 @@ def mark_detours(cluster: Cluster, marks: int = 1) -> None:
     )
 
 
-def transit_limit(
-    cluster: str, own_limit: int | None = None, *, is_tunnelled: bool, is_spliced: bool
-) -> Filter:
+def transit_limit(cluster: str, own_limit: int | None = None, *, is_tunnelled: bool) -> Filter:
     """Returns a filter that reserves capacity in a cluster for checks, and for the relay's own calls.
 
     Relayed calls get half of `own_limit`, which is the cluster's circuit breaker if an operator has set one.
@@ -100,7 +96,7 @@ def transit_limit(
     if own_limit is not None:
         calls_max = max(own_limit // 2, 1)
     if is_tunnelled:
-        calls_max = min(calls_max, SPLICED_CALLS_MAX if is_spliced else TUNNELLED_CALLS_MAX)
+        calls_max = min(calls_max, SPLICED_CALLS_MAX)
     limit = ConnectionLimit(stat_prefix=cluster, max_connections={"value": calls_max})
     return listeners.network_filter("connection_limit", limit)
 
@@ -118,7 +114,7 @@ def transit_chain(name: str = TRANSIT) -> bytes:
 def transit_bind(name: str, binds: Sequence[Bind], splicer_directory: str) -> Bind:
     """Returns the address of `TRANSIT` or `ONWARD`. Only TCP passes on the reset of a broken transfer.
 
-    A gateway without a splicer keeps the abstract socket of release 0.2.0, since a change would cut calls.
+    A gateway without a splicer has no tunnel that could send such a reset, and uses an abstract socket.
     """
     if not splicer_directory:
         return Bind(name, "", 0, f"@proconsul-{name}-{min(binds).host}:{min(binds).port}")

@@ -62,7 +62,7 @@ def add_transit(
 
 def _with_relayed_budget(route: GatewayRoute) -> GatewayRoute:
     """Returns the route with the port at which the splicer counts calls as relayed (ADR 79)."""
-    if not route.is_spliced or route.for_servers:
+    if not route.is_tunnelled or route.for_servers:
         return route
     endpoints = tuple(structs.replace(row, port=RELAYED_PORT) for row in route.endpoints)
     detours = tuple(
@@ -76,7 +76,7 @@ def _onward_name(route: GatewayRoute) -> str:
     """Names the relay's own cluster, or its copy, if that has a detour. Only then are its checks binding."""
     if len(route.detours) < 2:
         return _direct_name(route)
-    if route.is_spliced and not route.for_servers:
+    if route.is_tunnelled and not route.for_servers:
         return f"{relays.TRANSIT}~{relays.ONWARD}~{route.cluster}"
     return route.cluster
 
@@ -107,7 +107,7 @@ def _direct_chains(route: GatewayRoute) -> list[bytes]:
     checks = [route.check_name]
     if route.for_servers:
         checks += [f"{BANNER_NODE}.{route.cluster}", f"*.{BANNER_NODE}.{route.cluster}"]
-    limit = relays.transit_limit(name, is_tunnelled=route.is_tunnelled, is_spliced=route.is_spliced)
+    limit = relays.transit_limit(name, is_tunnelled=route.is_tunnelled)
     return [
         sni_chain(name, route.server_names, limit, forward(route, name)),
         sni_chain(route.check_name, checks, forward_check(name)),
@@ -120,7 +120,6 @@ def _onward_chains(route: GatewayRoute, own_limit: int | None) -> list[bytes]:
         cluster,
         own_limit if cluster == route.cluster and not route.for_servers else None,
         is_tunnelled=route.is_tunnelled,
-        is_spliced=route.is_spliced,
     )
     chains = [sni_chain(route.cluster, route.server_names, limit, forward(route, cluster))]
     if route.for_servers:

@@ -1,19 +1,14 @@
-"""Decides which tunnels a gateway has, and gives its Envoy and its splicer the same addresses (ADR 79).
-
-A gateway that release 0.2.0 has started has no splicer, and keeps exactly its legacy resources.
-"""
+"""Decides which tunnels a gateway has, and gives its Envoy and its splicer the same addresses (ADR 79)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from proconsul.mesh.envoy import tunnel_relay, tunnel_spoke, tunnels
+from proconsul.mesh.envoy import older_splicers, tunnel_relay, tunnel_spoke, tunnels
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.legacy_tunnels import relay as legacy_relay
-from proconsul.mesh.envoy.legacy_tunnels import spoke as legacy_spoke
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.resources import XdsResource, digest_of
 from proconsul.mesh.envoy.tunnels import TunnelledGateway, TunnelPeer
@@ -40,13 +35,14 @@ class StandInAddresses(NamedTuple):
 
 
 class TunnelPlanner:
-    """Adds the resources of one snapshot's tunnels. `directory` is the splicer's, or empty without one."""
+    """Adds the resources of one snapshot's tunnels. `directory` is that of the gateway's splicer."""
 
     def __init__(self, assembly: Assembly, directory: str) -> None:
         self._assembly = assembly
         self._directory = directory
         self._sites: list[SiteGateway] = []
         self._relays: list[RelayGateway] = []
+        self._suffixes: dict[SiteGateway | RelayGateway, tuple[str | int, ...]] = {}
         self.entrances: list[bytes] = []
         """The filter chains for the gateway's ordinary listener."""
 
@@ -55,22 +51,20 @@ class TunnelPlanner:
         own: Bind,
         spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]],
         *,
-        accepts_legacy: bool,
+        has_blank_suffixes: bool,
     ) -> dict[str, StandInAddresses]:
         """Admits the gateways of sites at this relay. Returns their stand-ins by tunnel ID."""
-        legacy, self.entrances = legacy_relay.add_stand_ins(
-            self._assembly, own, spokes if accepts_legacy else {}
-        )
-        if not self._directory:
-            return {name: StandInAddresses(row, row) for name, row in legacy.items()}
         names = {spoke.name: [row.id for row in rows] for spoke, rows in spokes.items()}
         hosts = tunnels.loopback_hosts(self._directory, names)
+        suffixes = older_splicers.site_suffixes(own, names, is_blank=has_blank_suffixes)
         stand_ins = {}
         for spoke, gateways in spokes.items():
+            if len(gateways) > tunnels.BLOCK_ADDRESSES:
+                reason = f"an outbound-only datacenter may have {tunnels.BLOCK_ADDRESSES} gateways"
+                self._assembly.leave_out(f"a gateway of {spoke.name}", reason)
             for gateway in (row for row in gateways if row.id in hosts):
                 site = SiteGateway(spoke.name, self._socket_path(gateway.id), hosts[gateway.id])
-                if fallback := legacy.get(gateway.id):
-                    site = site._replace(legacy_host=fallback.host, legacy_port=fallback.port)
+                self._suffixes[site] = suffixes[gateway.id]
                 self._add_entrance(spoke, gateway.id, site, len(gateways))
                 stand_ins[gateway.id] = StandInAddresses(
                     ClusterEndpoint(site.host, SERVICES_PORT, gateway.healthy),
@@ -87,40 +81,29 @@ class TunnelPlanner:
             self._sites.append(site)
 
     def add_relay(
-        self, relay: TunnelPeer, gateways: Sequence[ClusterEndpoint], datacenter: str, own_id: str
+        self, relay: TunnelPeer, gateways: Sequence[ClusterEndpoint], own_id: str
     ) -> None:
         """Makes this site dial all of a relay's `gateways`, since a critical one may still route."""
-        if self._directory:
-            path = self._socket_path(relay.name)
-            self._assembly.add(relay.name, tunnel_spoke.dialling_listener, relay, path)
-            dialled = list(self._relay_gateways(relay.name, gateways, path))
-            for gateway in dialled:
-                self._assembly.add(gateway.label, tunnel_spoke.dialling_cluster, gateway, own_id)
-            self._relays += dialled
-            gateways = [ClusterEndpoint(row.legacy_host, SERVERS_PORT) for row in dialled]
-        legacy_spoke.add_relay(self._assembly, relay, gateways, datacenter, own_id)
-
-    def _relay_gateways(
-        self, relay: str, gateways: Sequence[ClusterEndpoint], path: str
-    ) -> Iterator[RelayGateway]:
+        path = self._socket_path(relay.name)
+        self._assembly.add(relay.name, tunnel_spoke.dialling_listener, relay, path)
         by_label = {
-            digest_of(f"{relay}/{row.host}:{row.port}".encode(), 8): row for row in gateways
+            digest_of(f"{relay.name}/{row.host}:{row.port}".encode(), 8): row for row in gateways
         }
-        for label, gate in tunnels.loopback_hosts(self._directory, {relay: by_label}).items():
-            row = by_label[label]
-            yield RelayGateway(relay, path, label, row.host, row.port, self._exit.host, gate)
+        suffixes = older_splicers.relay_suffixes(self._directory, relay.name, by_label)
+        for label, row in sorted(by_label.items())[: tunnels.BLOCK_ADDRESSES]:
+            gateway = RelayGateway(relay.name, path, label, row.host, row.port, self._exit.host)
+            self._assembly.add(label, tunnel_spoke.dialling_cluster, gateway, own_id)
+            self._relays.append(gateway)
+            self._suffixes[gateway] = suffixes[label]
 
-    def add_exit(self, ordinary: XdsResource, own_id: str) -> None:
+    def add_exit(self, ordinary: XdsResource) -> None:
         """Adds the listener for the calls from relays, which follows the gateway's `ordinary` one."""
-        self._assembly.add("the legacy exit", legacy_spoke.exit_listener, ordinary, own_id)
-        if self._directory:
-            self._assembly.add("the exit", tunnel_spoke.exit_listener, ordinary, self._exit)
+        self._assembly.add("the exit", tunnel_spoke.exit_listener, ordinary, self._exit)
 
     def add_plan(self) -> None:
         """Adds the splicer's configuration. An empty one ends its last tunnel."""
-        if self._directory:
-            plan = SplicerPlan(tuple(self._sites), tuple(self._relays))
-            self._assembly.add("the splicer's plan", _plan_cluster, self._directory, plan)
+        line = SplicerPlan(tuple(self._sites), tuple(self._relays)).encode(self._suffixes)
+        self._assembly.add("the splicer's plan", _plan_cluster, self._directory, line)
 
     @property
     def _exit(self) -> Bind:
@@ -135,7 +118,7 @@ class TunnelPlanner:
         return f"{self._directory}/{digest_of(name.encode(), 16)}"
 
 
-def _plan_cluster(directory: str, plan: SplicerPlan) -> Part:
+def _plan_cluster(directory: str, plan: bytes) -> Part:
     """Envoy checks a changed cluster immediately. So the splicer needs neither a token nor the agent."""
     cluster = tunnels.splicer_cluster(tunnels.SPLICER, f"{directory}/{PLAN_SOCKET}")
     cluster.health_checks.add(
@@ -147,7 +130,7 @@ def _plan_cluster(directory: str, plan: SplicerPlan) -> Part:
         healthy_threshold={"value": 1},
         reuse_connection={"value": False},
         tcp_health_check={
-            "send": {"text": plan.encode().hex()},
+            "send": {"text": plan.hex()},
             "receive": [{"text": APPLIED.hex()}],
         },
     )

@@ -77,8 +77,7 @@ def exit_listener(ordinary: XdsResource, bind: Bind) -> Part:
     )
     listener = listeners.inspecting_listener(bind, public)
     listener.ClearField("socket_options")  # A local peer cannot vanish silently.
-    if not bind.socket_path:
-        listener.socket_options.append(tunnels.short_send_queue())
+    listener.socket_options.append(tunnels.short_send_queue())
     listener.stat_prefix = f"mesh_gateway.{EXIT}"
     listener.default_filter_chain.CopyFrom(original.default_filter_chain)
     yield XdsResource.of(listener.name, listener)

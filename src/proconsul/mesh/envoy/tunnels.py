@@ -30,15 +30,15 @@ from proconsul.util.printable import plain_name
 STATISTICS = "mesh_gateway_tunnels"
 """The prefix of the filters that carry tunnels. The gateways' own filters log each call."""
 SPLICER = "splicer"
-FIXED_CLUSTERS = ("tunnel~", "tunnel-relay~", "tunnel-dial~")
-"""No option of the proxy applies to clusters with these prefixes, since tunnels rely on their settings."""
+FIXED_CLUSTER_PREFIX = "tunnel-dial~"
+"""No option of the proxy applies to clusters with this prefix, since tunnels rely on their settings."""
 LEAF_SECRET = "tunnel-leaf"
 DIAL_TIMEOUT_S = 8.0
 """For TCP and TLS. Until then, Linux repeats a SYN at least every 4 s."""
 SECRET_WAIT_S = 2.0
 """A gateway starts without its certificate after this time, since it may need its routes to get one."""
 QUEUED_BYTES_MAX = 64 * 1024
-"""Envoy's buffer towards the splicer, and for a legacy tunnel. A stalled call fills it."""
+"""Envoy's buffer towards the splicer. A stalled call fills it."""
 _TCP_NOTSENT_LOWAT = 25
 _FIRST_ADDRESS = IPv4Address("127.128.0.0")
 BLOCK_ADDRESSES = 64
@@ -84,8 +84,8 @@ class GatewayTunnels:
     """Without it, a running Envoy keeps its last certificate, and a new one completes no handshake."""
     spokes: tuple[TunnelPeer, ...] = ()
     relays: tuple[TunnelPeer, ...] = ()
-    accepts_legacy: bool = True
-    """False if this relay refuses the tunnels of release 0.2.0."""
+    has_blank_suffixes: bool = False
+    """True if release 0.3.0 left out the addresses that `older_splicers` describes. Remove in 0.5.0."""
 
 
 def tunnel_id(datacenter: str, node: str, service_id: str) -> str:
@@ -98,7 +98,7 @@ def tunnel_id(datacenter: str, node: str, service_id: str) -> str:
 
 
 def entrance_name(tunnel_id: str) -> str:
-    """Returns the server name that a gateway dials. Its legacy tunnels dial the ID itself."""
+    """Returns the server name that a gateway dials."""
     return f"spare-{tunnel_id}"
 
 

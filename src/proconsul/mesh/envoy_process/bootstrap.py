@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from proconsul.mesh.envoy_process.overload import limit_heap
-from proconsul.mesh.envoy_process.tunnel_extensions import tunnel_extensions
+from proconsul.mesh.envoy_process.tunnel_extensions import add_tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.portable import memory_file
-from proconsul.util.defaults import ADMIN_PORT_KEY, SPLICER_KEY, TUNNELS_KEY
+from proconsul.util.defaults import ADMIN_PORT_KEY, SPLICER_KEY
 from proconsul.util.errors import ProconsulError
 
 AGENT_CLUSTER = "local_agent"
@@ -91,8 +91,8 @@ class Bootstrap:
     """The proxy's node in the catalog, if it has no agent."""
     statistics_secret: str = field(default="", repr=False)
     """The secret with which the agent reads the statistics. If it is empty, the agent cannot."""
-    has_tunnels: bool = False
-    """True for a mesh gateway whose Envoy is known to have reverse tunnels."""
+    is_recent_mesh_gateway: bool = False
+    """True for a mesh gateway whose Envoy is known to be recent enough for tunnels."""
     splicer_directory: str = ""
     heap_bytes_max: int = 0
     """Envoy sheds load as its heap approaches this size. 0 is no limit."""
@@ -140,13 +140,9 @@ class Bootstrap:
             can_shed = not is_older(self.envoy_version, _LOAD_SHEDDING_SINCE)
             limit_heap(manager, self.heap_bytes_max, can_shed=can_shed)
             document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
-        if self.has_tunnels:
-            document["bootstrap_extensions"] = tunnel_extensions(
-                has_splicer=bool(self.splicer_directory)
-            )
-            document["node"]["metadata"][TUNNELS_KEY] = "1"
         if self.splicer_directory:
             document["node"]["metadata"][SPLICER_KEY] = self.splicer_directory
+            add_tunnel_extensions(document)
         return document
 
     def as_json(self) -> bytes:

@@ -36,7 +36,6 @@ from proconsul.mesh.envoy_process.overload import heap_limit_bytes
 from proconsul.mesh.envoy_process.prometheus import PrometheusListener
 from proconsul.mesh.envoy_process.settings import configured
 from proconsul.mesh.envoy_process.template import TEMPLATE_SETTING, from_template
-from proconsul.mesh.envoy_process.tunnel_extensions import TUNNELS_SINCE, with_quiet_tunnels
 from proconsul.mesh.proxy_lookup import (
     SIDECAR_KIND,
     catalog_registration,
@@ -53,6 +52,8 @@ from proconsul.util.command_errors import CommandError, error_prefix
 _API = "api-gateway"
 _INGRESS = "ingress-gateway"
 _MESH = "mesh-gateway"
+_TUNNELS_SINCE = (1, 40)
+"""The first release of Envoy with all settings that tunnels use."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,19 +120,17 @@ class EnvoyLauncher:
         bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
         drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
-        if bootstrap.has_tunnels:
-            arguments = with_quiet_tunnels(arguments, has_splicer=bool(bootstrap.splicer_directory))
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
 
     def _with_splicer(self, bootstrap: Bootstrap) -> Bootstrap:
         """Every mesh gateway gets one, so that its first outbound-only site needs no restart."""
-        if not bootstrap.has_tunnels or bootstrap.node_name:
+        if not bootstrap.is_recent_mesh_gateway or bootstrap.node_name:
             return bootstrap
         try:
             return replace(bootstrap, splicer_directory=start_splicer())
         except OSError as error:
             self._report(
-                f"==> Outbound-only sites get only the legacy tunnel, since the splicer failed: {error}"
+                f"==> This gateway cannot serve outbound-only sites, since its splicer failed: {error}"
             )
             return bootstrap
 
@@ -200,7 +199,7 @@ class EnvoyLauncher:
             files = access.client_cert, access.client_key or access.client_cert
             certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
         admin, _, admin_socket = options.admin_bind.partition("unix://")
-        knows_tunnels = bool(version) and not is_older(version, TUNNELS_SINCE)
+        knows_tunnels = bool(version) and not is_older(version, _TUNNELS_SINCE)
         return Bootstrap(
             proxy_id=self._proxy_id,
             node_name=options.node_name,
@@ -218,7 +217,7 @@ class EnvoyLauncher:
             server_name=access.tls_server_name,
             client_certificate=certificate,
             envoy_version=version,
-            has_tunnels=service.kind == _MESH and knows_tunnels,
+            is_recent_mesh_gateway=service.kind == _MESH and knows_tunnels,
             heap_bytes_max=heap_limit_bytes() if service.kind == _API else 0,
         )
 

@@ -12,8 +12,8 @@ from proconsul.domain.federation.gateway_banner import BANNER_NODE
 
 _ROUTES = r"[^.]+\.internal\.[^.]+\.consul|server\.[^.]+\.consul"
 """The clusters that Consul has, too."""
-_RELAYING = rf"transit~({_ROUTES})|tunnel~[^.]+\.[^.]+\.proconsul-tunnel"
-_AUXILIARY = rf"tunnel-entrance~|splicer~|[^.]+\.{BANNER_NODE}\.server\."
+_RELAYING = rf"transit~({_ROUTES})"
+_AUXILIARY = rf"splicer~|[^.]+\.{BANNER_NODE}\.server\."
 _UNUSED = (
     r"assignment_|circuit_breakers\.high|lb_(local|recalculate|subsets|zone)|original_dst|retry_or",
     r"circuit_breakers\.default\.(cx_pool|rq_retry)|health_check\.(degraded|passive|verify)",

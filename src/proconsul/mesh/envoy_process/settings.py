@@ -79,7 +79,7 @@ def configured(
         static["listeners"] = listeners
     rules = [*_extracted_tags(bootstrap), *_fixed_tags(bootstrap, settings)]
     tags: dict[str, Any] = {"stats_tags": rules, "use_all_default_tags": True}
-    if bootstrap.has_tunnels:
+    if bootstrap.is_recent_mesh_gateway:
         tags["stats_matcher"] = statistics_matcher()
     optional = {
         "stats_config": next(iter(_objects(settings, "envoy_stats_config_json")), tags),
@@ -126,7 +126,7 @@ def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     """Envoy removes the first group of an expression from the name, and takes the second as value."""
     # A literal ends the search early for a mesh gateway's many clusters of other datacenters. Only the
     # clusters of other proxies can have the namespace that a config entry names.
-    namespace = "default" if bootstrap.has_tunnels else "[^.]+"
+    namespace = "default" if bootstrap.is_recent_mesh_gateway else "[^.]+"
     plain = [namespace if part == "namespace" else "[^.]+" for part in _NAME_PARTS]
     patterns = {
         part: (_TARGET + _DOMAIN).format(*plain[:place], f"({plain[place]})", *plain[place + 1 :])

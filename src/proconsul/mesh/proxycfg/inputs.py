@@ -40,10 +40,8 @@ class ProxyInputs:
     def __init__(self, queries: ProxyQueries) -> None:
         self.envoy_domain = ""
         """The trust domain in the names of the connected Envoy's clusters. It is empty for a new Envoy."""
-        self.envoy_has_tunnels = False
-        """True if the connected Envoy's bootstrap has the extensions for reverse tunnels."""
         self.splicer_directory = ""
-        """The directory of that Envoy's splicer, if it has one."""
+        """The directory of the connected Envoy's splicer, if it has one."""
         self.envoy_version: tuple[int, ...] = ()
         """The version that the connected Envoy reports, if any."""
         self._queries = queries

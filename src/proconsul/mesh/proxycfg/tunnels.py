@@ -18,6 +18,7 @@ from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelPeer, tunnel_id
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import gateway_leaf
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.util.defaults import REMOVED_TUNNEL_KEY
 
 _PART = "every tunnel of an outbound-only datacenter"
 
@@ -34,19 +35,11 @@ def collect_tunnels(
     relays = [row for row in datacenters if row.accepts_our_tunnels]
     if not (spokes or relays):
         return None, None
-    if not inputs.envoy_has_tunnels:
+    if not inputs.splicer_directory:
         inputs.leave_out(
             _PART,
-            "Envoy's bootstrap lacks reverse tunnels, so start the gateway again by "
-            "`proconsul connect envoy`, with Envoy 1.40 or later and without a template",
-        )
-        return None, Banner.TUNNELS_UNSUPPORTED
-    accepts_legacy = not Settings(gateway.proxy.config).flag("refuse_legacy_tunnels")
-    if spokes and not (accepts_legacy or inputs.splicer_directory):
-        inputs.leave_out(
-            _PART,
-            "refuse_legacy_tunnels is set, but this gateway has no splicer, so start it again by "
-            "`proconsul connect envoy`, without -bootstrap",
+            "this gateway has no splicer, so start it again by `proconsul connect envoy` of release"
+            " 0.3.0 or later, with Envoy 1.40 or later, and without -bootstrap or a template",
         )
         return None, Banner.TUNNELS_UNSUPPORTED
     fault = None
@@ -63,7 +56,7 @@ def collect_tunnels(
         leaf=leaf.value,
         spokes=tuple(filter(None, (tunnel_peer(row, trust) for row in spokes))),
         relays=tuple(filter(None, (tunnel_peer(row, trust) for row in relays))),
-        accepts_legacy=accepts_legacy,
+        has_blank_suffixes=Settings(gateway.proxy.config).flag(REMOVED_TUNNEL_KEY),
     )
     return tunnels, fault
 

@@ -48,7 +48,7 @@ class Copier:
         `carrier` leads to the other splicer. Its frames begin when `wait_for_start` has returned.
         With `handshake`, a caller that the site has not accepted gets no FIN unless it closes first.
         """
-        async with reset_on_failure(call), asyncio.TaskGroup() as group:
+        async with _reset_on_failure(call), asyncio.TaskGroup() as group:
             sending = group.create_task(self._send_frames(call, carrier, handshake))
             if wait_for_start:
                 await wait_for_start()
@@ -69,7 +69,7 @@ class Copier:
         self, call: BareSocket, carrier: BareSocket, handshake: HandshakeProgress | None
     ) -> None:
         while True:
-            count = await wait_for_data(call)
+            count = await _wait_for_data(call)
             if handshake and count:
                 handshake.note_caller_data()
             await self.move(call, carrier, count, count.to_bytes(LENGTH_BYTES))
@@ -115,19 +115,18 @@ class Copier:
 
 
 @asynccontextmanager
-async def reset_on_failure(*connections: BareSocket) -> AsyncIterator[None]:
-    """Resets the connections if the task group within fails. It suppresses only `OSError`."""
+async def _reset_on_failure(call: BareSocket) -> AsyncIterator[None]:
+    """Resets the call if the task group within fails. It suppresses only `OSError`."""
     try:
         yield
     except ExceptionGroup as errors:  # Within `except*`, Python 3.11.2 would wrap a cancellation.
         await asyncio.sleep(RESET_DELAY_S)  # noqa: ASYNC120 - an eviction resets the call itself
-        for connection in connections:
-            connection.reset()
+        call.reset()
         if errors.split(OSError)[1]:
             raise
 
 
-async def wait_for_data(source: BareSocket) -> int:
+async def _wait_for_data(source: BareSocket) -> int:
     """Returns how many bytes can be read, or 0 at an orderly end. Raises `OSError`."""
     while True:
         await source.wait_readable()

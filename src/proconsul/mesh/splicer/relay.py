@@ -17,8 +17,8 @@ from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
     Banner,
 )
-from proconsul.mesh.splicer import legacy, protocol, sockets
-from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind, new_budgets
+from proconsul.mesh.splicer import protocol, sockets
+from proconsul.mesh.splicer.budgets import BudgetSpentError, CallBudgets, CallKind
 from proconsul.mesh.splicer.copying import LINGER_S, Copier
 from proconsul.mesh.splicer.handshakes import HandshakeProgress
 from proconsul.mesh.splicer.sockets import BareSocket
@@ -53,7 +53,6 @@ class StandIn:
         self._gateway = gateway
         self._copier = copier
         self._budgets = budgets
-        self._legacy_budgets = new_budgets(legacy.POOLS)
         self._warned_at: dict[str, float] = {}
         self._server_carriers: set[Spare] = set()
         self.stock: SpareStock | None = None
@@ -108,18 +107,12 @@ class StandIn:
                 await self.stock.wait_until_usable()
                 await _pass_check(call)
                 return
+        if not self.stock:
+            return
         if kind is not CallKind.SERVERS and VISITOR_HINT.encode() in hello:
             kind = CallKind.VISITORS
-        datacenter = self._gateway.datacenter
         try:
-            if self.stock:
-                await self._admit(kind, call)
-            else:
-                with (
-                    self._legacy_budgets[kind].admit(datacenter),
-                    self._budgets[kind].admit(datacenter),
-                ):
-                    await legacy.pass_call(self._gateway, call, self._copier)
+            await self._admit(kind, call)
         except BudgetSpentError as error:
             self._warn(kind, f"{error}, so further ones are refused")
 

@@ -12,7 +12,6 @@ from contextlib import ExitStack, closing, suppress
 
 from proconsul.mesh.splicer import protocol, sockets
 from proconsul.mesh.splicer.copying import Copier
-from proconsul.mesh.splicer.legacy import LegacyGate
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import LABEL_TLV, SERVICES_PORT, RelayGateway
 from proconsul.runtime.backoff import Backoff
@@ -33,18 +32,15 @@ class RelayDialler:
     """Keeps a session with one gateway of a relay."""
 
     def __init__(self, gateway: RelayGateway, scope: TaskScope, copier: Copier) -> None:
-        """Raises `OSError` if it cannot listen for the legacy tunnel."""
         self._gateway = gateway
         self._name = f"the tunnel to {gateway.datacenter} at {gateway.host}:{gateway.port}"
         self._scope = scope
         self._copier = copier
-        self._legacy = LegacyGate(gateway, scope, copier)
         self._task = scope.supervise("dial", self._maintain)
 
     def close(self) -> None:
         """Open calls go on. Envoy ends those of a relay that is no longer trusted."""
         self._task.cancel()
-        self._legacy.close()
 
     async def _maintain(self) -> None:
         backoff = Backoff(*REDIAL_S)
@@ -54,13 +50,8 @@ class RelayDialler:
             began = clock()
             with suppress(OSError), closing(await sockets.connect(self._gateway.path)) as control:
                 control.send(self._greeting(protocol.CONTROL, session_id))
-                try:
-                    messages = await _read_messages(control)
-                except OSError:
-                    await self._legacy.note_failure(clock() - began)
-                else:
-                    self._legacy.note_success()
-                    await self._run_session(control, session_id, messages)
+                messages = await _read_messages(control)
+                await self._run_session(control, session_id, messages)
             if clock() - began > protocol.PING_INTERVAL_S:
                 backoff.reset()
             await backoff.wait()

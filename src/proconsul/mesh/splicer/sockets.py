@@ -138,12 +138,11 @@ class BareListener:
             await self._serve(connection)
 
 
-async def connect(address: SocketAddress, *, is_local: bool = True) -> BareSocket:
+async def connect(address: SocketAddress) -> BareSocket:
     """Returns a new connection. Raises `OSError`."""
     connection = BareSocket(socket.socket(_family(address)))
     try:
-        if is_local:
-            _limit_buffers(connection.raw)
+        _limit_buffers(connection.raw)
         await asyncio.get_running_loop().sock_connect(connection.raw, address)
     except BaseException:
         connection.close()
@@ -152,9 +151,7 @@ async def connect(address: SocketAddress, *, is_local: bool = True) -> BareSocke
 
 
 def _family(address: SocketAddress) -> socket.AddressFamily:
-    if isinstance(address, str):
-        return socket.AF_UNIX
-    return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+    return socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
 
 
 def _limit_buffers(raw: socket.socket) -> None:

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
-from proconsul.util.defaults import SPLICER_KEY, TUNNELS_KEY
+from proconsul.util.defaults import SPLICER_KEY
 from proconsul.util.errors import WireError
 
 NAME_CHARS_MAX = 4096
@@ -19,8 +19,6 @@ METADATA_MAX = 256
 class EnvoyTraits(NamedTuple):
     """What an Envoy reports about itself."""
 
-    has_tunnels: bool = False
-    """True if its bootstrap has the extensions for reverse tunnels."""
     version: tuple[int, ...] = ()
     """Major, minor and patch, or nothing if it is unknown."""
     splicer_directory: str = ""
@@ -55,10 +53,9 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
         raise WireError(f"the directory of a splicer exceeds {NAME_CHARS_MAX} characters")
     if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
-    has_tunnels = any(row.key == TUNNELS_KEY for row in metadata)
     numbers = message.node.build.version
     version = (numbers.major, numbers.minor, numbers.patch) if numbers.major else ()
-    return ProxyId(message.node.id, node, EnvoyTraits(has_tunnels, version, splicer)), DeltaRequest(
+    return ProxyId(message.node.id, node, EnvoyTraits(version, splicer)), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

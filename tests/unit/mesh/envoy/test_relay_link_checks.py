@@ -49,7 +49,7 @@ def test_every_cluster_across_the_wan_has_small_packets_and_closes_no_connection
 
 
 @pytest.mark.parametrize(("splicer", "expected"), [("/run/splicer", [1340]), ("", [])])
-def test_only_a_restarted_gateway_gets_a_listener_with_small_packets(
+def test_only_a_gateway_with_a_splicer_gets_a_listener_with_small_packets(
     splicer: str, expected: list[int]
 ) -> None:
     gateway = replace(snapshot("s0", "", 2), splicer_directory=splicer)

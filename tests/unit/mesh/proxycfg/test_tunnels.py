@@ -1,4 +1,4 @@
-"""Which proxies get reverse tunnels, whom they trust, and that none dials an outbound-only site (ADR 64)."""
+"""Which proxies get reverse tunnels, whom they trust, and that none dials an outbound-only site (ADR 79)."""
 
 from __future__ import annotations
 
@@ -22,14 +22,12 @@ from proconsul.domain.mesh.ca.anchors import AnchorSet, Cutoffs, MeshAnchors, Tr
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryChainResponse
 from proconsul.mesh.envoy.leases import are_renewed, pop_leases
-from proconsul.mesh.envoy.legacy_tunnels.relay import STAND_IN_PORT, stand_in_hosts
-from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.mesh.envoy.tls import ProxyTrust
-from proconsul.mesh.envoy.tunnels import TunnelledGateway, short_send_queue
+from proconsul.mesh.envoy.tunnels import loopback_hosts, short_send_queue
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
-from proconsul.mesh.splicer_plan import SplicerPlan
+from proconsul.mesh.splicer_plan import SERVICES_PORT, SplicerPlan
 from proconsul.rpc import methods
 from tests.support.proxy_support import chain_of, running_agent, sidecar_row
 from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_DB, sidecar
@@ -59,14 +57,14 @@ def text_of(resources: ResourceSet) -> str:
 
 
 async def gateway_text(
-    fields: dict[str, Any], *, has_tunnels: bool = True, has_leaf: bool = True
+    fields: dict[str, Any], *, splicer: str = "/run/splicer", has_leaf: bool = True
 ) -> str:
     anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
     async with running_agent() as agent:
         agent.servers.unsigned = {} if has_leaf else {"": PermissionDeniedError()}
         agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
         agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**fields))
-        seen = agent.serve(GATEWAY, has_tunnels=has_tunnels)
+        seen = agent.serve(GATEWAY, splicer_directory=splicer)
         await asyncio.sleep(10)
     return text_of(seen[-1])
 
@@ -86,6 +84,7 @@ async def test_only_relays_and_outbound_only_sites_have_tunnels(
 ) -> None:
     text = await gateway_text(fields)
     assert Banner.READY in text
+    assert "reverse" not in text
     assert ("tunnel" in text) is has_tunnel
     assert (PRIVATE in text) is dials
 
@@ -95,9 +94,9 @@ async def test_only_relays_and_outbound_only_sites_have_tunnels(
 async def test_a_gateway_that_cannot_have_tunnels_routes_and_says_why(
     fields: dict[str, Any],
 ) -> None:
-    text = await gateway_text(fields, has_tunnels=False)
+    text = await gateway_text(fields, splicer="")
     assert Banner.TUNNELS_UNSUPPORTED in text
-    assert "reverse" not in text
+    assert "spare-" not in text
     assert (PRIVATE in text) is (fields is AT_SPOKE)
     assert Banner.TUNNELS_UNCERTIFIED in await gateway_text(fields, has_leaf=False)
 
@@ -111,7 +110,7 @@ async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of
     async with running_agent() as agent:
         agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
         agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, gateways)
-        seen = agent.serve(GATEWAY, has_tunnels=True, splicer_directory="/run/splicer")
+        seen = agent.serve(GATEWAY, splicer_directory="/run/splicer")
         await asyncio.sleep(10)
     clusters = {
         name: Cluster.FromString(row.body) for name, row in seen[-1].of_type(CLUSTER).items()
@@ -138,21 +137,28 @@ async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("refuses", [True, False])
-@pytest.mark.parametrize("directory", ["/run/splicer", ""])
-async def test_a_relay_can_refuse_legacy_tunnels(refuses: bool, directory: str) -> None:
+@pytest.mark.parametrize(
+    ("fields", "config", "row"),
+    [
+        (AT_RELAY, {}, '"127.193.216.208", "127.162.244.208", 8309]'),
+        (AT_RELAY, {"refuse_legacy_tunnels": True}, '"127.193.216.208", "", 0]'),
+        (AT_SPOKE, {}, '21000, "127.197.152.3", "127.193.216.198"]'),
+    ],
+)
+async def test_a_splicer_gets_the_same_plan_as_from_an_agent_of_release_0_3_0(
+    fields: dict[str, Any], config: dict[str, Any], row: str, caplog: pytest.LogCaptureFixture
+) -> None:
     anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
-    proxy = structs.replace(GATEWAY.proxy, config={"refuse_legacy_tunnels": refuses})
+    gateway = structs.replace(GATEWAY, proxy=structs.replace(GATEWAY.proxy, config=config))
     async with running_agent() as agent:
         agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
-        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**AT_RELAY))
-        gateway = structs.replace(GATEWAY, proxy=proxy)
-        seen = agent.serve(gateway, has_tunnels=True, splicer_directory=directory)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**fields))
+        seen = agent.serve(gateway, splicer_directory="/s")
         await asyncio.sleep(10)
-    text = text_of(seen[-1])
-    assert ("reverse_tunnel" in text) is not refuses
-    assert ("spare-" in text) is bool(directory)
-    assert (Banner.TUNNELS_UNSUPPORTED in text) is (refuses and not directory)
+    cluster = Cluster.FromString(seen[-1].of_type(CLUSTER)["splicer"].body)
+    line = bytes.fromhex(cluster.health_checks[0].tcp_health_check.send.text)
+    assert row.encode() in line
+    assert ("refuse_legacy_tunnels has no effect" in caplog.text) is bool(config)
 
 
 def usable_stand_ins(resources: ResourceSet) -> set[str]:
@@ -162,7 +168,7 @@ def usable_stand_ins(resources: ResourceSet) -> set[str]:
         for row in rows
         for locality in ClusterLoadAssignment.FromString(row.body).endpoints
         for member in locality.lb_endpoints
-        if member.endpoint.address.socket_address.port_value == STAND_IN_PORT
+        if member.endpoint.address.socket_address.port_value == SERVICES_PORT
         and member.health_status != UNHEALTHY
     }
 
@@ -173,7 +179,7 @@ async def test_a_relay_avoids_the_tunnel_of_a_gateway_while_its_check_is_critica
     second = sidecar_row("gateway", "192.168.1.8", meta=EXPOSING)
     async with running_agent() as agent:
         agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
-        seen = agent.serve(GATEWAY, has_tunnels=True)
+        seen = agent.serve(GATEWAY, splicer_directory="/run/splicer")
         for status, usable in [("passing", 2), ("critical", 1), ("passing", 2)]:
             gateways = routes(**AT_RELAY)
             checks = [c.HealthCheck(status=status)]
@@ -259,10 +265,9 @@ def test_tunnels_end_when_their_certificate_may_be_in_the_wrong_hands(
 
 
 def test_stand_ins_are_distinct_and_no_site_moves_those_of_another() -> None:
-    own = Bind("default", "10.0.0.1", 8443)
-    sites = {f"dc{number}": [TunnelledGateway(f"g.dc{number}")] for number in range(1000)}
-    before = stand_in_hosts(own, sites)
-    sites["dc0"] = [TunnelledGateway(f"{number}.dc0") for number in range(500)]
-    after = stand_in_hosts(own, sites)
+    sites = {f"dc{number}": [f"g.dc{number}"] for number in range(1000)}
+    before = loopback_hosts("/run/splicer", sites)
+    sites["dc0"] = [f"{number}.dc0" for number in range(500)]
+    after = loopback_hosts("/run/splicer", sites)
     assert len(set(after.values())) == 999 + 64
     assert [name for name in before if before[name] != after.get(name)] == ["g.dc0"]

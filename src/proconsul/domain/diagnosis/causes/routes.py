@@ -225,8 +225,11 @@ TUNNELS_UNSUPPORTED = RouteCause(
     "tunnels-unsupported",
     Component.GATEWAY,
     Severity.CRITICAL,
-    "A gateway needs tunnels, but its Envoy or its bootstrap has none. Its other routes work.",
-    investigate("install Envoy 1.40 or later, and start it without a bootstrap template"),
+    "A gateway needs tunnels, but has no splicer. Its other routes work.",
+    investigate(
+        "start it by `proconsul connect envoy` of release 0.3.0 or later, with Envoy 1.40 or later,"
+        " and without -bootstrap or a bootstrap template"
+    ),
     part="tunnel",
 )
 TUNNELS_UNCERTIFIED = RouteCause(

@@ -395,10 +395,6 @@ def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[
         ("-gateway=terminating", "--drain-time-s 1 --drain-strategy immediate"),
         ("-gateway=mesh", "--drain-time-s 1 --drain-strategy immediate"),
         (
-            "-gateway=mesh -envoy-version=1.40.0",
-            "--component-log-level io:critical --drain-time-s 1 --drain-strategy immediate",
-        ),
-        (
             "-gateway=mesh -envoy-version=1.40.0 -- -l debug",
             "-l debug --drain-time-s 1 --drain-strategy immediate",
         ),
@@ -494,12 +490,16 @@ def test_an_old_envoy_gets_a_warning_and_a_bootstrap_for_its_version(
         ("terminating", "1.40.0", False),
     ],
 )
-def test_only_a_mesh_gateway_with_a_recent_envoy_gets_reverse_tunnels(
-    kind: str, version: str, has_tunnels: bool, capsys: pytest.CaptureFixture[str]
+def test_only_a_mesh_gateway_with_a_recent_envoy_gets_a_splicer(
+    kind: str, version: str, has_tunnels: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-bootstrap"]
-    assert run([*flags, f"-gateway={kind}", f"-envoy-version={version}"]) == 0
-    assert ("reverse_tunnel" in capsys.readouterr().out) is has_tunnels
+    started: list[bytes] = []
+    monkeypatch.setattr(launcher, "start_splicer", lambda: "/run/splicer")
+    monkeypatch.setattr(launcher, "exec_envoy", lambda *call: started.append(call[1]))
+    flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-envoy-binary=/bin/sh"]
+    run([*flags, f"-gateway={kind}", f"-envoy-version={version}"])
+    assert (b"/run/splicer" in started[0]) is has_tunnels
+    assert (b"reverse_tunnels" in started[0]) is has_tunnels  # for an agent of release 0.3.0
 
 
 def test_an_agent_without_grpc_is_an_error(
