@@ -23,7 +23,7 @@ from tests.e2e.mesh_cases import GRPC_PING
 from tests.e2e.routing_peers import sds_server
 from tests.interop.extension_support import Callees
 from tests.interop.test_envoy_sidecars import wait
-from tests.support.edge_routes import rule, unless
+from tests.support.edge_routes import bearer, provider, rule, token_of, unless
 from tests.support.extension_entries import authz
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
@@ -96,6 +96,40 @@ def test_rules_opt_in_and_out_of_the_authorizer(edge: EdgeSite) -> None:
         assert edge.request(f"{url}/public", {"x-role": "admin"}).status == 402
         assert edge.request(f"{url}/public", {"x_role": "admin"}).status in (402, 404)
         assert edge.request(f"{url}/public/../admin").status == 403
+
+
+def test_a_missing_authorizer_denies_all_spellings_until_it_arrives(edge: EdgeSite) -> None:
+    url = "http://a.test"
+    serve(
+        edge,
+        rule("/", "web"),
+        rule("/staff", "web", **ON),
+        rule("/id/[0-9]+", "web", "regex", **ON),
+    )
+    edge.wait_for(403, f"{url}/staff")
+    for path in ("/STAFF", "/%73taff/x", "/staff;x", "/x/../staff", "/id//1"):
+        assert edge.request(url + path).status == 403, path
+    assert edge.request(f"{url}/staffs").status == 200
+    with ExitStack() as stack:
+        target = {"URI": f"127.0.0.1:{Callees(stack).grpc_port}", "Timeout": "20s"}
+        extension = authz("Grpc", target, ProxyType="api-gateway")
+        edge.configure("service-defaults", GATEWAY, EnvoyExtensions=[extension])
+        stack.callback(edge.wait_for, 403, f"{url}/STAFF")
+        stack.callback(edge.delete, "service-defaults", GATEWAY)
+        edge.wait_for(200, f"{url}/STAFF")
+
+
+def test_a_rule_denies_until_its_protocol_and_its_provider_arrive(edge: EdgeSite) -> None:
+    url = "http://a.test/late"
+    edge.backend("late", "tcp")
+    serve(edge, rule("/", "web"), rule("/late", "late", JWT=token_of("p")))
+    edge.wait_for(500, url, headers=bearer("p"))
+    edge.configure("service-defaults", "late", Protocol="http")
+    edge.wait_for(403, url, headers=bearer("p"))
+    assert edge.request(url).status == 403
+    edge.configure("jwt-provider", "p", **provider("p"))
+    edge.wait_for(200, url, headers=bearer("p"))
+    assert edge.request(url).status == 401
 
 
 def test_limits_refuse_requests_and_both_kinds_of_failures_eject(edge: EdgeSite) -> None:

@@ -255,6 +255,20 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
     assert status(web, "/none-matches") == 200  # the default policy
 
 
+@pytest.mark.extended
+def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Mesh) -> None:
+    """The registration keeps the earlier protocol. Both the default policy and a wildcard allow."""
+    permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
+    sources = [{"Name": "web", "Permissions": permissions}, {"Name": "*", "Action": "allow"}]
+    mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    mesh.start("api", Config={"protocol": "tcp"})
+    web, other = (mesh.caller(name, "api", Config={"protocol": "tcp"}) for name in ("web", "other"))
+    wait(lambda: status(web, "/admin") == status(other, "/admin") == 200)
+    mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+    wait(lambda: status(web, "/admin") == 0)
+    assert [status(port) for port in (web, other)] == [0, 200]
+
+
 def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Mesh) -> None:
     permissions = [
         {"Action": "allow", "HTTP": {"PathPrefix": "/open/"}},

@@ -67,10 +67,11 @@ def test_a_gateway_without_a_splicer_is_named_with_its_remedy(federation: Federa
         with mock.patch.object(launcher, "start_splicer", side_effect=OSError):
             machine.restart("gateway")
             federation.sleep(120)
-        for output in (machine.status().output, primary.status().output):
-            print(output)
-            text = " ".join(output.split())
-            assert f"the gateway of {machine.datacenter} on {machine.name} needs tunnels" in text
-            assert "`connect envoy` of release 0.3.0 or later" in text
+        # Without a tunnel, the primary cannot read the banner of a site's gateway.
+        for observer in (machine, primary):
+            text = observer.status().output
+            cause = "tunnels-unsupported" if observer is machine else "no-tunnel"
+            assert f"({cause}): the gateway of {machine.datacenter} on {machine.name} " in text
+            assert "by `proconsul connect envoy` of release 0.3.0 or later" in text
         machine.restart("gateway")
         federation.until(lambda: primary.status().status == 0)

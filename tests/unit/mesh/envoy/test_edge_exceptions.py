@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import product
 from typing import Any
 
@@ -24,11 +25,24 @@ from proconsul.mesh.envoy.edge.listeners import GatewayPort, http_listeners
 from proconsul.mesh.envoy.edge.routes import virtual_hosts
 from proconsul.mesh.envoy.extensions.chains import extend_chains
 from proconsul.mesh.envoy.extensions.plan import select_extensions
-from tests.support.edge_routes import Json, bind, gateway, route, rule, token_of, unless, with_value
+from proconsul.mesh.envoy.jwt import JWT_FILTER
+from tests.support.edge_routes import (
+    Json,
+    bind,
+    gateway,
+    route,
+    rule,
+    token_of,
+    unless,
+    with_method,
+    with_value,
+)
 from tests.support.envoy_requests import meets_rules, request, select_route
 from tests.support.extension_entries import authz, defaults, lua
 from tests.support.simulation.envoy_rules import settings
+from tests.support.spellings import query_spellings_of, spellings_of
 from tests.unit.mesh.envoy.test_edge_routes import inspected
+from tests.unit.mesh.envoy.test_request_spellings import ORDINARY, readings
 
 ON = {"ExtAuthz": {"Enabled": True}}
 OFF = {"ExtAuthz": {"Enabled": False}}
@@ -166,3 +180,94 @@ def test_the_diagnosis_names_a_missing_authorizer_and_a_path_without_it() -> Non
     assert causes() == causes(defaults("edge", authz())) == {"edge-authorizer-missing"}
     assert causes(present, route("part", rule("/admin/x"))) == {"edge-path-open"}
     assert not causes(present, route("part", rule("/admin/x", **OFF)))
+
+
+def is_forwarded(hosts: Any, headers: Mapping[str, str]) -> bool:
+    """Returns True if a visitor without a token reaches a service, while the gateway has no authorizer."""
+    found = select_route(hosts, headers)
+    if not found or not found.route.cluster or JWT_FILTER in found.typed_per_filter_config:
+        return False
+    if PLACEHOLDER_FILTER not in found.typed_per_filter_config:
+        return True
+    rules = RBACPerRoute.FromString(
+        found.typed_per_filter_config[PLACEHOLDER_FILTER].value
+    ).rbac.rules
+    return meets_rules(rules, headers) == (rules.action == rules.ALLOW)
+
+
+@pytest.fixture(scope="module")
+def aliases() -> list[str]:
+    """Spellings of /a/b. Envoy itself refuses those with `#`."""
+    return [
+        path for path in spellings_of("/a/b", 20) if "#" not in path and "/a/b" in readings(path)
+    ]
+
+
+BREAKAGES: dict[str, Json] = {"none": {}, "invalid route": {"URLRewrite": {"Path": "?"}}}
+
+
+@pytest.mark.parametrize("breakage", BREAKAGES)
+@pytest.mark.parametrize("kind", ["prefix", "exact"])
+@pytest.mark.parametrize(
+    ("default", "protected", "wider"),
+    [({}, ON, {}), ({}, ON, OFF), (OFF, ON, {}), (ON, {}, OFF), ({}, JWT, {}), ({}, ON | JWT, {})],
+)
+def test_a_broken_protection_covers_all_spellings_and_no_other_path(
+    default: Json, protected: Json, wider: Json, kind: str, breakage: str, aliases: list[str]
+) -> None:
+    own = route("own", rule("/a/b", match=kind, **protected, **BREAKAGES[breakage]))
+    opened = route("open", rule("/", **wider), rule("/public", **wider))
+    [hosts] = virtual_hosts(Assembly(), "80", *bind(gateway({}) | default, own, opened))
+    assert not [path for path in aliases if is_forwarded(hosts, request(path))]
+    for path in ORDINARY:
+        assert is_forwarded(hosts, request(path))
+
+
+@pytest.mark.parametrize(
+    ("protected", "requests"),
+    [
+        (with_method("GET", rule("/x", **ON)), [request("/X", "HEAD"), request("/x", "HEAD")]),
+        (
+            with_value("Query", "job", "purge", rule("/x", **ON)),
+            [request(f"/x?{query}") for query in query_spellings_of("job", "purge")],
+        ),
+        (with_value("Query", "job", "p.*", rule("/x", **ON), "regex"), [request("/X?job=p")]),
+        (with_value("Headers", "x-job", "1", rule("/x", **ON)), [request("/x") | {"x_job": "1"}]),
+        (rule("/x/[0-9]+", match="regex", **ON), [request("/x/1"), request("/x//1")]),
+        (rule("/x/1", **ON), [request("/x/1"), request("/x/1/a.png"), request("/x/1/open")]),
+    ],
+)
+def test_a_rule_that_says_nothing_never_takes_a_request_from_a_missing_authorizer(
+    protected: Json, requests: list[Json]
+) -> None:
+    others = rule("/"), rule("/x/1/open"), rule(".*png", match="regex"), rule("/x/1", match="exact")
+    entries = route("a", *others), route("own", protected)
+    [hosts] = virtual_hosts(Assembly(), "80", *bind(*entries))
+    assert not [alias for alias in requests if is_forwarded(hosts, alias)]
+    assert is_forwarded(hosts, request("/x", "POST"))
+    state = inspected(*entries)
+    for alias in (*requests, request("/x", "POST")):
+        path, _, query = alias[":path"].partition("?")
+        routed = EdgeRequest("a.test", path, alias[":method"], alias, query_string=query)
+        found = find_candidate(with_lookalikes(route_table(state.listeners("edge"))), routed)
+        assert found
+        assert found.demands_authorizer(routed) == (alias in requests)
+
+
+def test_only_a_missing_authorizer_closes_spellings_and_detours_of_a_rule_that_says_nothing() -> (
+    None
+):
+    detour = {"Kind": "service-resolver", "Name": "b", "Redirect": {"Service": "a"}}
+    rules = rule("/admin", **ON), rule("/"), rule("/b", "b"), rule("/admin/c", "c")
+    entries = [route("r", *rules, rule("/admin/open", **OFF)), detour]
+    [hosts] = virtual_hosts(Assembly(), "80", *bind(*entries))
+    is_open = {"/ADMIN": False, "/b": False, "/x": True, "/admin/c": True, "/admin/open": True}
+    for path, expected in is_open.items():
+        assert select_route(hosts, request(path)).route.cluster
+        assert is_forwarded(hosts, request(path)) == expected
+        url = UrlRequest(scheme="http", host="a.test", port=80, path=path)
+        for authorizers in ([], [defaults("edge", AUTHORIZER)]):
+            trace = trace_request(inspected(*entries, *authorizers), "edge", url)
+            steps = *trace.steps, *(share.step for share in trace.backends)
+            faults = {step.fault.cause for step in steps if step.fault}
+            assert faults == (set() if expected or authorizers else {"edge-authorizer-missing"})

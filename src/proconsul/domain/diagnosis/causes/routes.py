@@ -207,7 +207,8 @@ NO_TUNNEL = RouteCause(
     "An outbound-only datacenter has no working tunnel to a relay, so it cannot be called.",
     investigate(
         "let firewalls pass TLS server names that end in `.proconsul-tunnel`,"
-        " upgrade and restart the gateways at both ends, and read the logs of their Envoys and agents"
+        " start the gateways at both ends by `proconsul connect envoy` of release 0.3.0 or later,"
+        " and read the logs of their Envoys and agents"
     ),
     part="tunnel",
 )

@@ -29,6 +29,8 @@ RouteEntry = HTTPRouteConfigEntry | TCPRouteConfigEntry
 
 LISTENER_PROTOCOLS = {HTTP_ROUTE: "http", TCP_ROUTE: "tcp"}
 BACKEND_PROTOCOLS = {HTTP_ROUTE: ("http", "http2", "grpc"), TCP_ROUTE: ("tcp",)}
+_STRICTNESS = {False: 0, None: 1, True: 2}
+"""A rule skips the authorizers, asks those that exist, or demands one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,9 +156,15 @@ def bind_checked(
     attachable = [route for route in checked if route.can_attach]
     invalid = [route for route in checked if not route.can_attach]
     own = (route for route in attachable if gateway.name in gateways_of(route.entry))
-    if invalid and any(False in route.authorizations for route in own):
-        # As with a JWT, their requests must not reach a wider rule that skips the authorizer.
-        attachable += (route for route in invalid if route.authorizations - {False})
+    if invalid:
+        # As with a JWT, their requests must not reach a wider rule that asks less of the authorizer.
+        ranks = (_STRICTNESS[setting] for route in own for setting in route.authorizations)
+        laxest = min(ranks, default=_STRICTNESS[True])
+        attachable += (
+            route
+            for route in invalid
+            if any(_STRICTNESS[setting] > laxest for setting in route.authorizations)
+        )
     attachable.sort(key=lambda route: route.entry.name)
     listeners = (
         _bind_listener(gateway.name, listener, attachable, referents)

@@ -3,6 +3,13 @@
 Rules match as written, so `/ADMIN` goes to a wider rule than `/admin`. That rule counts the request
 towards the limit of `/admin`. It cannot also demand the token, so the request gets 404 if one is needed.
 The same holds for an authorizer that the wider rule skips.
+
+A rule that says nothing about authorizers asks those that exist. That protects nothing if none exists, so
+the rule takes over the demand for the requests that a demanding rule names, in any spelling:
+
+    /admin      /            /ADMIN with an authorizer    without one
+    demands     skips        404                          404
+    demands     (nothing)    the authorizer decides       403
 """
 
 from __future__ import annotations
@@ -46,6 +53,10 @@ class _Rule(NamedTuple):
             limit=name if name in limited else "",
         )
 
+    def overlaps(self, other: _Rule) -> bool:
+        """Unrelated paths do not, because no rule takes a request that leaves its path by `..`."""
+        return other.start.startswith(self.start) or self.start.startswith(other.start)
+
 
 def with_lookalikes(table: RouteTable, limited: Container[str] = ()) -> RouteTable:
     """Returns the table with shared limits, and with candidates that refuse requests.
@@ -61,6 +72,7 @@ def _protect(candidates: Sequence[Candidate], limited: Container[str]) -> Iterat
     guarded = [
         rule for rule in rules if rule.token or rule.limit or not rule.candidate.skips_authorizer
     ]
+    demanding = [rule for rule in rules if rule.candidate.authorization]
     refused: set[int] = set()
     for rule in rules:
         limits: list[SharedLimit] = []
@@ -87,17 +99,31 @@ def _protect(candidates: Sequence[Candidate], limited: Container[str]) -> Iterat
                 yield from (_refusal(other, each) for each in _all_spellings(match))
         for condition, other in ambiguous.items():
             yield _refusal(other, _with_header(rule.candidate.match, condition))
-        yield replace(rule.candidate, shared_limits=tuple(limits)) if limits else rule.candidate
+        demanded = tuple(_demanded_of(rule, demanding))
+        if limits or demanded:
+            yield replace(rule.candidate, shared_limits=tuple(limits), demanded=demanded)
+        else:
+            yield rule.candidate
+
+
+def _demanded_of(rule: _Rule, demanding: Sequence[_Rule]) -> Iterator[HTTPMatch]:
+    """Yields matches for the requests that must not pass the rule while no authorizer exists.
+
+    Precedence does not matter, because only a rule that skips the authorizer makes an exception.
+    """
+    for other in demanding if rule.candidate.authorization is None else ():
+        if rule.overlaps(other) and not rule.services.isdisjoint(other.services):
+            match = other.candidate.match
+            # Envoy's RBAC cannot compare a parameter with an expression, so any value counts.
+            yield from (structs.replace(each, query=None) for each in _all_spellings(match))
+            if match.path.match == "regex" and not (match.headers or match.method or match.query):
+                yield match
 
 
 def _bypassed_by(rule: _Rule, restricted: Sequence[_Rule]) -> Iterator[_Rule]:
-    """Yields the rules whose requests this one may take in a spelling that it does not name.
-
-    Unrelated paths do not matter, because no rule takes a request that leaves its path by `..`.
-    """
-    start = rule.start
+    """Yields the rules whose requests this one may take in a spelling that it does not name."""
     for other in restricted:
-        if not (other.start.startswith(start) or start.startswith(other.start)):
+        if not rule.overlaps(other):
             continue
         if other.position < rule.position:
             if not _names_spelling(rule, other):

@@ -53,6 +53,8 @@ class Candidate:
     is_lookalike: bool = False
     """True if it only refuses other spellings of the rule's requests."""
     shared_limits: tuple[SharedLimit, ...] = ()
+    demanded: tuple[HTTPMatch, ...] = ()
+    """Its requests for which another rule demands an authorizer. These matches have no query."""
 
     @property
     def authorization(self) -> bool | None:
@@ -63,6 +65,10 @@ class Candidate:
     def skips_authorizer(self) -> bool:
         """True if its requests are put to no authorizer, even if the gateway has one."""
         return self.authorization is False
+
+    def demands_authorizer(self, request: EdgeRequest) -> bool:
+        """Returns True if a request that it takes gets 403 while the gateway has no authorizer."""
+        return bool(self.authorization) or any(_covers(match, request) for match in self.demanded)
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,18 +201,23 @@ def _can_compile(condition: HTTPPathMatch | HTTPValueMatch) -> bool:
 def _takes(candidate: Candidate, request: EdgeRequest) -> bool:
     match = candidate.match
     if candidate.is_lookalike:
-        headers = match.headers or []
-        paths = [
-            row for row in headers if (row.name, row.match) == (":path", "regex") and not row.invert
-        ]
-        match = replace(match, headers=[row for row in headers if row not in paths])
-        target = f"{request.path}?{request.query_string}"
-        return _accepts(match, request) and all(fits(row.value, target) for row in paths)
+        return _covers(match, request)
     if not _accepts(match, request):
         return False
     rewrite = candidate.rule.filters.url_rewrite
     patterns = map(traversals_of, path_sets(match.path, rewrite.path if rewrite else ""))
     return not any(pattern and fits(pattern, request.path) for pattern in patterns)
+
+
+def _covers(match: HTTPMatch, request: EdgeRequest) -> bool:
+    """Evaluates a match whose conditions for `:path` are patterns of `spellings`."""
+    headers = match.headers or []
+    paths = [
+        row for row in headers if (row.name, row.match) == (":path", "regex") and not row.invert
+    ]
+    match = replace(match, headers=[row for row in headers if row not in paths])
+    target = f"{request.path}?{request.query_string}"
+    return _accepts(match, request) and all(fits(row.value, target) for row in paths)
 
 
 def _accepts(match: HTTPMatch, request: EdgeRequest) -> bool:

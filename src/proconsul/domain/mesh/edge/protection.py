@@ -1,4 +1,4 @@
-"""Closes the ways around a rule that demands a JWT, or an authorizer that others skip (ADR 71, 90).
+"""Closes the ways around a rule that demands a JWT, or an authorizer (ADR 71, 90).
 
 The owner of another backend could lead that service's requests to the protected one, whose intentions
 allow the gateway. `lookalikes` covers the other spellings of a path.
@@ -28,6 +28,9 @@ class TokenDemand(NamedTuple):
     token: str
     """A description that is equal for equal requirements, or "" if it needs none."""
     needs_authorizer: bool
+    """True if the rule asks the authorizers, and some other rule skips them."""
+    demands_authorizer: bool
+    """True if the rule denies its requests while no authorizer exists."""
     fronts: frozenset[str]
     """If the service has the weight 0: the rule's other backends, behind which it stands."""
 
@@ -43,7 +46,7 @@ UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT or ExtAuthz, so use a termi
 
 
 def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedServices:
-    """Returns the services that rules with a JWT name, with any weight.
+    """Returns the services that rules with a JWT or with `ExtAuthz` name, with any weight.
 
     If any rule skips the authorizer, those of all other rules count, too.
     """
@@ -63,13 +66,14 @@ def protected_services(listeners: Iterable[ListenerBinding]) -> ProtectedService
 
 
 def _demands(candidate: Candidate, *, needs_authorizer: bool) -> Iterator[tuple[str, TokenDemand]]:
-    if (token := token_of(candidate)) or needs_authorizer:
+    demands_authorizer = bool(candidate.authorization)
+    if (token := token_of(candidate)) or needs_authorizer or demands_authorizer:
         called = frozenset(
             go_lower(row.name) for row in candidate.rule.services or () if row.weight
         )
         for service in services_of(candidate):
             fronts = frozenset() if service in called else called
-            yield service, TokenDemand(token, needs_authorizer, fronts)
+            yield service, TokenDemand(token, needs_authorizer, demands_authorizer, fronts)
 
 
 def reached_services(
@@ -93,25 +97,45 @@ def forbidden_nodes(
     A rule may reach a protected service if it names that service, or demands as much.
     So may the backend behind which the service stands, since that gets the protected requests anyway.
     """
+    forbidden = {}
+    for key, name, demands in _foreign_demands(candidate, chain, protected):
+        if unmet := [row for row in demands if not row.is_met_by(candidate)]:
+            lacking = (
+                "the JWT for that service, so demand the same token"
+                if any(row.token not in ("", token_of(candidate)) for row in unmet)
+                else "the authorizer, so enable ExtAuthz"
+            )
+            forbidden[key] = (
+                f"it can lead to {name} without {lacking}, or allow it by adding {name} to the "
+                "rule with Weight 0"
+            )
+    return forbidden
+
+
+def demanding_nodes(
+    candidate: Candidate, chain: CompiledDiscoveryChain, protected: ProtectedServices
+) -> set[str]:
+    """Returns the keys of the resolvers that a rule must not use while no authorizer exists.
+
+    They lead to a service for which another rule demands one. Otherwise the rule asks it anyway.
+    """
+    return {
+        key
+        for key, _, demands in _foreign_demands(candidate, chain, protected)
+        if candidate.authorization is None and any(row.demands_authorizer for row in demands)
+    }
+
+
+def _foreign_demands(
+    candidate: Candidate, chain: CompiledDiscoveryChain, protected: ProtectedServices
+) -> Iterator[tuple[str, str, list[TokenDemand]]]:
+    """Yields a resolver's key, a service behind it that the rule does not name, and the demands for that."""
     named = services_of(candidate)
     backend = go_lower(chain.service_name)
-    forbidden = {}
     for key, targets in resolver_targets(chain).items():
-        for name, needed in reached_services(targets, protected).items():
-            unmet = [
-                row for row in needed if not (row.is_met_by(candidate) or backend in row.fronts)
-            ]
-            if name not in named and unmet:
-                lacking = (
-                    "the JWT for that service, so demand the same token"
-                    if any(row.token not in ("", token_of(candidate)) for row in unmet)
-                    else "the authorizer, so enable ExtAuthz"
-                )
-                forbidden[key] = (
-                    f"it can lead to {name} without {lacking}, or allow it by adding {name} to the "
-                    "rule with Weight 0"
-                )
-    return forbidden
+        for name, demands in reached_services(targets, protected).items():
+            if name not in named:
+                yield key, name, [row for row in demands if backend not in row.fronts]
 
 
 def resolver_targets(chain: CompiledDiscoveryChain) -> dict[str, list[DiscoveryTarget]]:

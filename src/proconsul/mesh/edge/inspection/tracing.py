@@ -45,6 +45,7 @@ from proconsul.domain.mesh.edge.precedence import (
 )
 from proconsul.domain.mesh.edge.protection import (
     chain_of,
+    demanding_nodes,
     describe_block,
     protected_services,
 )
@@ -68,9 +69,10 @@ def trace_request(state: BoundEdge, gateway: str, request: UrlRequest) -> EdgeTr
     """Returns the steps up to the backends, or up to the response that the gateway sends itself."""
     tracer = _Tracer(state, gateway)
     candidate = tracer.follow(request)
+    policy_steps = _policy_steps(state, gateway, candidate, request) if candidate else ()
     return EdgeTrace(
         gateway=gateway,
-        steps=(*tracer.steps, *(_policy_steps(state, gateway, candidate) if candidate else ())),
+        steps=(*tracer.steps, *policy_steps),
         requests=tuple(tracer.requests),
         backends=tuple(_shares(state, gateway, candidate, request.path)) if candidate else (),
         knows_host=any(
@@ -227,7 +229,9 @@ def _describe(candidate: Candidate, request: EdgeRequest) -> str:
     )
 
 
-def _policy_steps(state: BoundEdge, gateway: str, candidate: Candidate) -> Iterator[EdgeStep]:
+def _policy_steps(
+    state: BoundEdge, gateway: str, candidate: Candidate, request: UrlRequest
+) -> Iterator[EdgeStep]:
     route = candidate.route.entry
     policy = state.get(RoutePolicyConfigEntry, route.name)
     if policy and (limit := policy.rate_limit):
@@ -249,7 +253,7 @@ def _policy_steps(state: BoundEdge, gateway: str, candidate: Candidate) -> Itera
             else "An external authorizer decides about the request. It was not asked here."
         )
         yield EdgeStep("authorizer", reason)
-    elif candidate.authorization:
+    elif candidate.demands_authorizer(_as_routed(request)):
         yield EdgeStep("authorizer", fault=authorizer_fault(route, gateway))
 
 
@@ -282,7 +286,7 @@ def _may_rewrite(state: BoundEdge, candidate: Candidate, backend: HTTPService) -
 def _routing_fault(
     state: BoundEdge, gateway: str, candidate: Candidate, backend: str
 ) -> EdgeFault | None:
-    """Returns why some or all requests for a valid backend get status 500."""
+    """Returns why some or all requests for a valid backend get status 500 or 403."""
     place = (candidate.rule_index, candidate.match_index, backend)
     for conflict in candidate.route.conflicts:
         if (conflict.rule_index, conflict.match_index, conflict.backend) == place:
@@ -291,4 +295,6 @@ def _routing_fault(
         chain = chain_of(backend, ChainEntries.of(state.find), state.datacenter)
         if predicate := describe_block(candidate, chain, protected):
             return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, predicate)
+        if demanding_nodes(candidate, chain, protected) and not state.has_authorizer(gateway):
+            return authorizer_fault(candidate.route.entry, gateway)
     return None

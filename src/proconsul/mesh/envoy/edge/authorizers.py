@@ -6,7 +6,10 @@ placeholder, which the first authorizer replaces. It denies the requests whose r
 
 from __future__ import annotations
 
-from envoy.config.route.v3.route_components_pb2 import Route
+from collections.abc import Sequence
+
+from envoy.config.rbac.v3.rbac_pb2 import Permission
+from envoy.config.route.v3.route_components_pb2 import Route, RouteMatch
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from envoy.extensions.filters.http.ext_authz.v3.ext_authz_pb2 import ExtAuthzPerRoute
 from envoy.extensions.filters.http.rbac.v3.rbac_pb2 import RBAC, RBACPerRoute
@@ -15,6 +18,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 )
 
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayConfigEntry
+from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
+from proconsul.mesh.envoy.edge.matches import add_conditions
 from proconsul.mesh.envoy.resources import pack
 
 AUTHORIZER_FILTER = "envoy.filters.http.ext_authz"
@@ -43,4 +48,27 @@ def authorizer_settings(authorization: bool | None) -> Route:
         by_filter[PLACEHOLDER_FILTER].CopyFrom(pack(RBACPerRoute(rbac=allows_nothing)))
     elif authorization is False:
         by_filter[AUTHORIZER_FILTER].CopyFrom(pack(ExtAuthzPerRoute(disabled=True)))
+    return route
+
+
+def partial_demand(matches: Sequence[HTTPMatch]) -> Route:
+    """Returns the part of a route that demands an authorizer only for these requests, which may be none.
+
+    A match has conditions for headers, and perhaps an expression for the path.
+    """
+    route = Route()
+    if not matches:
+        return route
+    denial = RBAC(rules={"action": "DENY"})
+    policy = denial.rules.policies["demanded"]
+    policy.principals.add(any=True)
+    for match in matches:
+        translated = RouteMatch()
+        add_conditions(translated, match)
+        conditions = [Permission(header=header) for header in translated.headers]
+        if match.path.match == "regex":
+            path = {"path": {"safe_regex": {"regex": match.path.value}}}
+            conditions.append(Permission(url_path=path))
+        policy.permissions.add(and_rules={"rules": conditions})
+    route.typed_per_filter_config[PLACEHOLDER_FILTER].CopyFrom(pack(RBACPerRoute(rbac=denial)))
     return route

@@ -29,6 +29,7 @@ from proconsul.domain.mesh.edge.lookalikes import with_lookalikes
 from proconsul.domain.mesh.edge.paths import path_sets
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, candidates_of, route_table
 from proconsul.domain.mesh.edge.protection import (
+    demanding_nodes,
     forbidden_nodes,
     reached_services,
     resolver_targets,
@@ -37,7 +38,11 @@ from proconsul.domain.mesh.edge.protection import (
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import header_twins
 from proconsul.mesh.envoy.assembly import Assembly
-from proconsul.mesh.envoy.edge.authorizers import authorizer_settings
+from proconsul.mesh.envoy.edge.authorizers import (
+    PLACEHOLDER_FILTER,
+    authorizer_settings,
+    partial_demand,
+)
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes, divide, limit_to_share
 from proconsul.mesh.envoy.edge.consul_sidecars import with_refusals
 from proconsul.mesh.envoy.edge.matches import route_match
@@ -134,11 +139,13 @@ def _add_candidate(
                 host.MergeFromString(share.routes)
             elif share.requests:
                 host.routes.extend(_failure_routes(candidate, share.requests))
-        if candidate.shared_limits:
+        if candidate.shared_limits or candidate.demanded:
             limits = shared_limits(candidate.shared_limits)
-            for route in host.routes[first:]:
-                if route.HasField("route"):
-                    route.route.MergeFrom(limits)
+            demand = partial_demand(candidate.demanded)
+            for route in (row for row in host.routes[first:] if row.HasField("route")):
+                route.route.MergeFrom(limits)
+                if PLACEHOLDER_FILTER not in route.typed_per_filter_config:  # or it demands more
+                    route.MergeFrom(demand)
 
 
 def _key(candidate: Candidate) -> tuple[str, str]:
@@ -185,9 +192,10 @@ def _drop_largest(
     sizes = Counter[_Use]()
     for candidate in chain.from_iterable(table.values()):
         if not candidate.is_lookalike and (translation := translations.get(_key(candidate))):
-            limits_bytes = shared_limits(candidate.shared_limits).ByteSize()
+            shared_bytes = shared_limits(candidate.shared_limits).ByteSize()
+            shared_bytes += partial_demand(candidate.demanded).ByteSize()
             for share in translation.of(candidate):
-                size = len(share.routes) + share.route_count * limits_bytes
+                size = len(share.routes) + share.route_count * shared_bytes
                 sizes[_Use(*_key(candidate), share.backend)] += size
     totals = Counter[str]()
     ranks = Counter[_Use]()
@@ -280,6 +288,10 @@ def _protected_routes(
         entry_cluster(compiled, node): reason
         for node, reason in forbidden_nodes(candidate, compiled, inputs.protected).items()
     }
+    demanding = {
+        entry_cluster(compiled, node)
+        for node in demanding_nodes(candidate, compiled, inputs.protected)
+    }
     reached = {
         entry_cluster(compiled, node): {go_lower(row.service) for row in targets if not row.peer}
         for node, targets in resolver_targets(compiled).items()
@@ -294,6 +306,8 @@ def _protected_routes(
             failures[backend.name] = reason
             route.direct_response.status = HTTPStatus.INTERNAL_SERVER_ERROR
         route.MergeFrom(protection)
+        if route.route.cluster in demanding:
+            route.MergeFrom(authorizer_settings(True))
         services = reached.get(route.route.cluster, set())
         _count_detours(route, candidate, services, inputs)
         literal = services & inputs.literal_rules.keys()
