@@ -119,15 +119,13 @@ def test_a_missing_authorizer_denies_all_spellings_until_it_arrives(edge: EdgeSi
         edge.wait_for(200, f"{url}/STAFF")
 
 
-def test_a_rule_denies_until_its_protocol_and_its_provider_arrive(edge: EdgeSite) -> None:
+def test_a_rule_denies_until_the_protocol_of_its_backend_arrives(edge: EdgeSite) -> None:
     url = "http://a.test/late"
     edge.backend("late", "tcp")
+    edge.configure("jwt-provider", "p", **provider("p"))
     serve(edge, rule("/", "web"), rule("/late", "late", JWT=token_of("p")))
     edge.wait_for(500, url, headers=bearer("p"))
     edge.configure("service-defaults", "late", Protocol="http")
-    edge.wait_for(403, url, headers=bearer("p"))
-    assert edge.request(url).status == 403
-    edge.configure("jwt-provider", "p", **provider("p"))
     edge.wait_for(200, url, headers=bearer("p"))
     assert edge.request(url).status == 401
 

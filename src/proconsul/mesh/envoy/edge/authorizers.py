@@ -67,8 +67,9 @@ def partial_demand(matches: Sequence[HTTPMatch]) -> Route:
         add_conditions(translated, match)
         conditions = [Permission(header=header) for header in translated.headers]
         if match.path.match == "regex":
-            path = {"path": {"safe_regex": {"regex": match.path.value}}}
-            conditions.append(Permission(url_path=path))
+            paths = Permission()
+            paths.url_path.path.safe_regex.regex = match.path.value
+            conditions.append(paths)
         policy.permissions.add(and_rules={"rules": conditions})
     route.typed_per_filter_config[PLACEHOLDER_FILTER].CopyFrom(pack(RBACPerRoute(rbac=denial)))
     return route
