@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 import subprocess
+import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -133,6 +134,16 @@ def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: Mesh) -> None:
     assert not echoes(machine.dial(mesh.web_to_db))
     machine.agent.put("/v1/config", entry)
     machine.connected(mesh.web_to_db)
+
+
+def test_a_disconnect_closes_the_allowed_connections_that_it_names(mesh: Mesh) -> None:
+    connection = mesh.machine.connected(mesh.web_to_db)
+    mesh.intention("disconnect", "web", "*")
+    until(lambda: not echoes(connection))
+    connection = mesh.machine.connected(mesh.web_to_db)
+    mesh.intention("disconnect", "job", "db")
+    time.sleep(0.5)
+    assert echoes(connection)
 
 
 def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:

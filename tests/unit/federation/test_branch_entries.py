@@ -67,3 +67,14 @@ def test_proxy_defaults_keep_their_plain_settings() -> None:
     config = plain | {"envoy_tracing_json": "{}", "api_key": "secret"}
     entry = from_map({"Kind": "proxy-defaults", "Name": "global", "Config": config})
     assert entry_for(entry, "shop").config == plain
+
+
+def test_a_branch_gets_the_requests_to_disconnect_and_no_other_metadata() -> None:
+    requests = {
+        "proconsul-disconnect-1": '["dc:shop9/","*","db"]',
+        "proconsul-disconnect-2": '["dc:shop/","till","*"]',
+    }
+    secrets = {"password": "hunter2", "proconsul-disconnect-3": "hunter2"}
+    entry = from_map({"Kind": "mesh", "Meta": requests | secrets})
+    copy = entry_for(entry, "shop", {"shop", "shop8", "shop9"})
+    assert copy.meta == requests | {"proconsul-disconnected-branches": "shop9"}

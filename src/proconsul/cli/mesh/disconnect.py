@@ -17,15 +17,28 @@ from proconsul.util.command_errors import CommandError
 
 def request_disconnect(client: Client, peer: str, source: str, destination: str) -> None:
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
-    from proconsul.domain.mesh.intentions.disconnects import Disconnect, with_disconnect
+    from proconsul.domain.mesh.intentions.disconnects import (
+        KEPT_MAX,
+        Disconnect,
+        displaced_by,
+        with_disconnect,
+    )
 
     primary = in_primary(client)
     entry = MeshConfigEntry.from_raw(primary.config.get("mesh", "mesh") or {})
     entry.kind = "mesh"
     request = Disconnect(int(time.time()), peer.lower(), source, destination)
+    displaced = displaced_by(entry.meta, request)
     entry.meta = with_disconnect(entry.meta, request)
     if not primary.config.put(entry, cas=entry.modify_index):
         raise changed_meanwhile("mesh", "mesh")
+    for old in displaced:
+        prefix = f"peer:{old.peer}/" if old.peer and not old.datacenter else old.peer
+        err(
+            f"Note: Only {KEPT_MAX} requests are kept. If a site has been cut off since the oldest one,"
+            " repeat it when that site is back:\n"
+            f"  proconsul intention disconnect {shlex.join((prefix + old.source, old.destination))}"
+        )
 
 
 def note_spared(sources: list[str], destination: str) -> None:

@@ -309,8 +309,9 @@ def delete(parsed: Parsed) -> None:
 def disconnect(parsed: Parsed) -> None:
     """Closes the open connections from SRC to DST in all datacenters. Connections of other
     callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
-    services, which does not include those of peers or branches. Allowed callers can
-    connect again immediately, so deny SRC first. The token needs mesh = "write".
+    services. As in a denial, SRC includes the callers in branches, but not those of peers.
+    Allowed callers can connect again immediately, so deny SRC first. The command does not
+    wait for the proxies. The token needs mesh = "write".
 
     $ proconsul intention disconnect web db
     $ proconsul intention disconnect 'peer:acme/*' db
@@ -331,5 +332,5 @@ def disconnect(parsed: Parsed) -> None:
         parsed,
         {"Source": parsed.args[0], "Destination": parsed.args[1]},
         f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
-        " as soon as they get this change.",
+        " as soon as they get this change. A site that is cut off gets it when it returns.",
     )

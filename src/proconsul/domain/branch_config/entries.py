@@ -2,13 +2,13 @@
 
 Any service may run in a branch, so it gets the protocols, routes and intentions of all. It does not get the
 fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that is not
-listed here is withheld. The result depends on nothing but the entries, so it needs no index of its own.
+listed here is withheld. The result changes only with the entries, so it needs no index of its own.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from typing import Any, TypeVar
 
 from msgspec import UNSET, Struct
@@ -23,6 +23,7 @@ from proconsul.domain.mesh.config_entries.service_intentions import SourceIntent
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.disconnects import disconnects_for_branch
 
 StructT = TypeVar("StructT", bound=Struct)
 
@@ -57,8 +58,21 @@ _TEXT_SETTINGS = {
 """What is kept of the free-form `Config` of `proxy-defaults`, besides numbers and switches."""
 
 
-def entry_for(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
-    """Returns the branch's copy of an entry, or None if it gets none."""
+def entry_for(
+    entry: c.ConfigEntry, branch: str, branches: Set[str] = frozenset()
+) -> c.ConfigEntry | None:
+    """Returns the branch's copy of an entry, or None if it gets none. `branches` names all branches.
+
+    The requests of `intention disconnect` are always included. They have only names, like intentions.
+    """
+    copy = _disclosed(entry, branch)
+    if copy and entry.KIND == c.MESH:
+        requests = disconnects_for_branch(entry.meta, branches - {branch})
+        return replace(copy, meta=(copy.meta or {}) | requests or None)
+    return copy
+
+
+def _disclosed(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
     if entry.KIND in c.LOCAL_KINDS or has_private_key(entry):
         return None
     if isinstance(entry, c.SharedKeysConfigEntry):  # It does not learn who else gets the keys.

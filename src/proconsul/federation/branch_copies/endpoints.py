@@ -126,7 +126,7 @@ class BranchCopies:
         def query() -> Steps[QueryResult[IndexedGenericConfigEntries]]:
             index, entries, watch = self._store.config_entries.all()
             named = [entry for entry in entries if entry.KIND in kinds]
-            copies = tuple((yield from _entry_copies(named, branch, known)))
+            copies = tuple((yield from self._entry_copies(named, branch, known)))
             copies += tuple(claim_placeholders(named))
             return QueryResult(index, IndexedGenericConfigEntries(entries=copies), watch)
 
@@ -145,7 +145,7 @@ class BranchCopies:
             response = ixn.IndexedIntentions(
                 data_origin=ixn.ORIGIN_ENTRIES if self._store.intentions.is_migrated else UNSET,
                 intentions=(yield from _copies(stored.rows, copy)),
-                entries=(yield from _entry_copies(stored.entries, branch, known)),
+                entries=(yield from self._entry_copies(stored.entries, branch, known)),
             )
             return QueryResult(index, response, watch)
 
@@ -155,6 +155,13 @@ class BranchCopies:
         self._branch(call)
         stats = await self._context.call(methods.STATUS_RAFT_STATS, RaftStatsRequest(report=True))
         return ServerGeneration.of(stats.report or None)
+
+    def _entry_copies(self, entries: Any, branch: str, known: Capability) -> Steps[list[Any]]:
+        branches = self._context.membership.roles.branches
+        copies = yield from _copies(entries, partial(entry_for, branch=branch, branches=branches))
+        if known == THIS_BUILD.capabilities:
+            return copies
+        return (yield from readable_entries(copies, known))
 
     def _acl_rows(
         self,
@@ -187,13 +194,6 @@ class BranchCopies:
 
 def _copies(rows: Any, copy: Callable[[Any], object]) -> Steps[list[Any]]:
     return list(filter(None, (yield from map_rows(rows, copy))))
-
-
-def _entry_copies(entries: Any, branch: str, known: Capability) -> Steps[list[Any]]:
-    copies = yield from _copies(entries, partial(entry_for, branch=branch))
-    return (
-        copies if known == THIS_BUILD.capabilities else (yield from readable_entries(copies, known))
-    )
 
 
 def branch_copies(context: ServerContext) -> Subsystem:

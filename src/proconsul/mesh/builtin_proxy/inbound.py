@@ -18,6 +18,7 @@ from msgspec import convert
 from proconsul.client import calls, models
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
+from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
@@ -49,7 +50,8 @@ class InboundListener:
         self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
         self._intentions = BySource()
         self._allows_unmatched = False
-        self._sources: dict[asyncio.Task[Any], str] = {}
+        self._sources: dict[asyncio.Task[Any], SpiffeServiceId] = {}
+        self._disconnect_generation = 0
         self._cutoffs = 0
         self._is_guarded: dict[str, bool] = {}
         self._has_intentions = False
@@ -81,8 +83,20 @@ class InboundListener:
         if self._has_intentions and self._is_guarded.keys() == self.defaults.keys():
             self.ready.set()
         for task, source in self._sources.items():
-            if any(self._is_guarded.values()) or not self._allows(source):
-                log.info("closing a connection that is no longer allowed: source=%s", source)
+            if any(self._is_guarded.values()) or not self._allows(source.service):
+                log.info(
+                    "closing a connection that is no longer allowed: source=%s", source.service
+                )
+                task.cancel()
+
+    async def take_mesh(self, entry: dict[str, Any] | None) -> None:
+        """Closes the connections that new requests of `intention disconnect` in the entry `mesh` name."""
+        requests = disconnects_of((entry or {}).get("Meta"), self._service)
+        new = [row for row in requests if row.generation > self._disconnect_generation]
+        self._disconnect_generation = max((row.generation for row in requests), default=0)
+        for task, source in self._sources.items():
+            if any(row.closes(source.datacenter, source.service) for row in new):
+                log.info("closing a connection on request: source=%s", source.service)
                 task.cancel()
 
     async def take_anchors(self, anchors: models.TrustAnchorBundle) -> None:
@@ -104,17 +118,19 @@ class InboundListener:
             source = service_of(caller.peer)
             if source.host.lower() not in self._certificates.trust_domains:
                 raise StreamError(f"its certificate is of another trust domain: {source.uri}")
-            await self._forward(config, caller, source.service)
+            await self._forward(config, caller, source)
         except TlsEofError:
             return  # TCP checks only connect
         except StreamError as error:
             log.warning("connection from %s failed: %s", stream.peer.address[0], error)
 
-    async def _forward(self, config: Public, caller: PushStream, source: str) -> None:
+    async def _forward(self, config: Public, caller: PushStream, source: SpiffeServiceId) -> None:
         if any(self._is_guarded.values()):
             raise StreamError("an Envoy extension has to check it: use `connect envoy` instead")
-        if not self._allows(source):
-            raise StreamError(f"it is denied; see `intention check {source} {self._service}`")
+        if not self._allows(source.service):
+            raise StreamError(
+                f"it is denied; see `intention check {source.service} {self._service}`"
+            )
         task = asyncio.current_task()
         assert task is not None
         self._sources[task] = source

@@ -11,6 +11,7 @@ from typing import TypeVar
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.call import required
 from proconsul.client.models import AgentService, MeshConfigEntry
+from proconsul.domain.errors import UnknownKindError
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
@@ -67,11 +68,12 @@ class Proxy:
         await certificates.ready.wait()
         if await self._load_anchors():
             follow(calls.agent.ca_anchors(), self._inbound.take_anchors)
+        if await self._load_mesh_entry():
+            follow(calls.config.get("mesh", "mesh"), self._inbound.take_mesh)
         await self._apply(config)
         if config.proxy_id:
             follow(required(calls.agent.service(config.proxy_id)), self._take_registration)
         log.info("Proxy loaded config and ready to serve")
-        _ = scope.spawn("mesh-entry", self._check_mesh_entry())
 
     async def _load_anchors(self) -> bool:
         """Returns False if the agent or its servers have none, as with Consul."""
@@ -82,15 +84,18 @@ class Proxy:
             return error.status != 404
         return True
 
-    async def _check_mesh_entry(self) -> None:
+    async def _load_mesh_entry(self) -> bool:
+        """Returns False if the servers do not know this kind, like those of Consul 1.8."""
         try:
             entry = await self._agent.execute(calls.config.get("mesh", "mesh"))
-        except ApiError as error:  # Consul 1.8 has no such entry
-            log.info("cannot read the entry mesh, which this proxy would not apply: %s", error)
-            return
+        except ApiError as error:
+            log.info("cannot read the entry mesh: %s", error)
+            return not isinstance(error, UnknownKindError)
+        await self._inbound.take_mesh(entry)
         tls = MeshConfigEntry.from_raw(entry or {}).tls
         if tls and any(tls.raw.values()):
             log.warning(_IGNORED, "TLS in the entry mesh")
+        return True
 
     async def aclose(self) -> None:
         """Closes all listeners and their connections."""

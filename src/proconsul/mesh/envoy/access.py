@@ -45,6 +45,8 @@ class ServiceAccess(Struct, frozen=True):
     """For the datacenters with intentions of their own, this replaces `sources` and `others`."""
     branches: Mapping[str, ServiceAccess] = {}
     """The access for each branch except ours. Only `branch_callers` reads it."""
+    is_in_branch: bool = False
+    """True if the service runs in a branch, so that `branches:` also means its local callers."""
     datacenter: str = ""
     """If it is set, only the services of this datacenter are meant."""
     claims: ClaimForwarding = ClaimForwarding()
@@ -152,6 +154,7 @@ def with_datacenters(
             if (own := access_from(name)) != general
         },
         branches={name: access_from(name) if name in named else group for name in confined},
+        is_in_branch=here in branches,
     )
 
 

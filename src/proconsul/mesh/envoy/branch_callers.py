@@ -7,13 +7,14 @@ a chain that does not know its root. A branch that may not call has no chain.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy import tls
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.inbound import Inbound, add_inbound
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError
@@ -34,7 +35,11 @@ def add_branches(
             branch=name,
             cutoffs=trust.cutoffs.of_branch(name),
             variant=f"branch:{name}",
-            disconnects=_disconnects(inbound, {name, ALL_BRANCHES}.__contains__),
+            disconnects=tuple(
+                replace(row, peer="")
+                for row in inbound.disconnects
+                if not row.peer or row.datacenter in (name, ALL_BRANCHES)
+            ),
         )
         yield add_inbound(assembly, own)
 
@@ -59,14 +64,15 @@ def without_branches(inbound: Inbound) -> Inbound:
     access = inbound.access
     if not (access.branches or inbound.disconnects):
         return inbound
-    excluded = {"", ALL_BRANCHES, *access.branches, *access.removed_datacenters}
-    general = (row for row in inbound.disconnects if not row.datacenter)
-    of_members = _disconnects(inbound, lambda name: name not in excluded)
-    return replace(
-        inbound, access=replace(access, branches={}), disconnects=(*general, *of_members)
-    )
+    requests = (row for row in inbound.disconnects if not _is_of_confined(row, access))
+    # The callers of all other datacenters share their chains, so a request for one applies to all.
+    merged = tuple(replace(row, peer="") if row.datacenter else row for row in requests)
+    return replace(inbound, access=replace(access, branches={}), disconnects=merged)
 
 
-def _disconnects(inbound: Inbound, is_meant: Callable[[str], bool]) -> tuple[Disconnect, ...]:
-    """Returns the requests for some datacenters, in the form that applies to all callers of an inbound."""
-    return tuple(replace(row, peer="") for row in inbound.disconnects if is_meant(row.datacenter))
+def _is_of_confined(request: Disconnect, access: ServiceAccess) -> bool:
+    """Returns True if the callers of a request can use only the chains of branches, or none."""
+    if request.datacenter == ALL_BRANCHES:
+        return not access.is_in_branch
+    confined = (*access.branches, *access.removed_datacenters)
+    return request.is_of_other_branch or request.datacenter in confined

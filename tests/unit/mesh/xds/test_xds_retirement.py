@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.intentions.disconnects import (
     KEPT_MAX,
     Disconnect,
+    disconnects_for_branch,
     disconnects_of,
     with_disconnect,
 )
@@ -199,13 +200,34 @@ def test_a_disconnect_concerns_only_its_destination_and_its_cluster() -> None:
     assert not proxy.is_open(connection)
 
 
+def test_a_disconnect_of_an_unknown_branch_spares_the_callers_of_a_branch() -> None:
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    connection = proxy.connect("web")
+    meta = with_disconnect({}, Disconnect(5, "dc:shop9/", "*", "*"))
+    for branches, is_spared in (({"shop9"}, True), (set(), False)):
+        copy = disconnects_for_branch(meta, branches)
+        proxy.update(allowing("web", disconnects=disconnects_of(copy, "db")))
+        assert proxy.is_open(connection) == is_spared
+
+
 def test_disconnects_are_bounded_and_leave_other_metadata_alone() -> None:
     meta = {"team": "a", "proconsul-disconnect-7": "malformed"}
     assert not disconnects_of(meta, "db")
-    for _ in range(100):
-        meta = with_disconnect(meta, Disconnect(1, "", "web", "db"))
+    for number in range(100):
+        meta = with_disconnect(meta, Disconnect(8, "", f"web{number}", "db"))
     assert meta["team"] == "a"
     assert [row.generation for row in disconnects_of(meta, "db")] == [*range(108 - KEPT_MAX, 108)]
+
+
+def test_a_repeated_disconnect_displaces_no_other_one() -> None:
+    meta = with_disconnect({}, Disconnect(1, "dc:shop1/", "web", "db"))
+    for source in ("web", "*") * KEPT_MAX:
+        meta = with_disconnect(meta, Disconnect(1, "", source, "db"))
+    assert [(row.peer, row.source) for row in disconnects_of(meta, "db")] == [
+        ("dc:shop1/", "web"),
+        ("", "*"),
+    ]
 
 
 def test_a_burst_of_changes_displaces_its_own_chains(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,24 +1,27 @@
 """The requests of `intention disconnect`, as the metadata of the config entry `mesh` stores them (ADR 49).
 
 Every proxy watches that entry, and all servers replicate it. Only a new request closes connections, so
-nothing happens if a restore or a write of the entry removes some.
+nothing happens if a restore or a write of the entry removes some. A request means the same callers as a
+denial with its source, so one without a datacenter also means the callers in branches.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from contextlib import suppress
 
 from msgspec import DecodeError, Struct, json
+from msgspec.structs import replace
 
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
-from proconsul.domain.mesh.source_names import split_datacenter
+from proconsul.domain.mesh.source_names import ALL_BRANCHES, split_datacenter
 
 KEPT_MAX = 32
-"""A proxy misses a request if this many follow while it is cut off. An entry may have 64 keys."""
+"""A proxy misses a request if this many others follow while it is cut off. An entry may have 64 keys."""
 _PREFIX = "proconsul-disconnect-"
 _KEY = re.compile(_PREFIX + "([0-9]{1,18})")
+_BRANCHES_KEY = "proconsul-disconnected-branches"
 
 
 class Disconnect(Struct, frozen=True, order=True):
@@ -30,6 +33,8 @@ class Disconnect(Struct, frozen=True, order=True):
     """The cluster peer of the source in lower case, its prefix `dc:NAME/` or `branches:`, or ""."""
     source: str
     destination: str
+    is_of_other_branch: bool = False
+    """In a branch: True if the source's datacenter is another branch, which need not be known here."""
 
     @property
     def datacenter(self) -> str:
@@ -38,25 +43,75 @@ class Disconnect(Struct, frozen=True, order=True):
             return split_datacenter(self.peer + WILDCARD)[0]
         return ""
 
+    def covers(self, other: Disconnect) -> bool:
+        """Returns True if this request closes all connections that the other one does."""
+        pairs = (self.source, other.source), (self.destination, other.destination)
+        return self.peer == other.peer and all(_matches(*pair) for pair in pairs)
+
+    def closes(self, datacenter: str, source: str) -> bool:
+        """Returns True if it may mean this caller of our own cluster. Any datacenter may be a branch."""
+        is_of_site = not self.peer or self.datacenter in (datacenter, ALL_BRANCHES)
+        return is_of_site and _matches(self.source, source)
+
+
+def _matches(pattern: str, service: str) -> bool:
+    return folded(pattern) in (WILDCARD, folded(service))
+
+
+def _requests(meta: Mapping[str, str] | None) -> dict[str, Disconnect]:
+    """Returns the well-formed requests by their keys."""
+    meta = meta or {}
+    branches = meta.get(_BRANCHES_KEY, "").split(",")
+    found = {}
+    for key, value in meta.items():
+        if match := _KEY.fullmatch(key):
+            with suppress(DecodeError, UnicodeError):
+                request = Disconnect(int(match[1]), *json.decode(value, type=tuple[str, str, str]))
+                is_of_branch = bool(request.datacenter) and request.datacenter in branches
+                found[key] = replace(request, is_of_other_branch=is_of_branch)
+    return found
+
+
+def _stored(request: Disconnect) -> dict[str, str]:
+    names = json.encode((request.peer, request.source, request.destination)).decode()
+    return {f"{_PREFIX}{request.generation}": names}
+
 
 def disconnects_of(meta: Mapping[str, str] | None, service: str) -> tuple[Disconnect, ...]:
     """Returns the requests that concern a called service, oldest first. Malformed ones are left out."""
-    found = []
-    for key, value in (meta or {}).items():
-        if match := _KEY.fullmatch(key):
-            with suppress(DecodeError, UnicodeError):
-                names = json.decode(value, type=tuple[str, str, str])
-                found.append(Disconnect(int(match[1]), *names))
-    wanted = (WILDCARD, folded(service))
-    return tuple(sorted(row for row in found if folded(row.destination) in wanted))
+    return tuple(sorted(r for r in _requests(meta).values() if _matches(r.destination, service)))
+
+
+def displaced_by(meta: Mapping[str, str], request: Disconnect) -> list[Disconnect]:
+    """Returns the oldest requests, for which the metadata has no space beside a new one."""
+    others = sorted(row for row in _requests(meta).values() if not request.covers(row))
+    return others[: 1 - KEPT_MAX]
 
 
 def with_disconnect(meta: Mapping[str, str], request: Disconnect) -> dict[str, str]:
-    """Returns the metadata with a request, whose generation is raised above the others if necessary."""
-    earlier = sorted((int(match[1]), key) for key in meta if (match := _KEY.fullmatch(key)))
-    generation = max(request.generation, earlier[-1][0] + 1 if earlier else 0)
-    dropped = {key for _, key in earlier[: 1 - KEPT_MAX]}
-    names = json.encode((request.peer, request.source, request.destination)).decode()
-    return {key: meta[key] for key in meta if key not in dropped} | {
-        f"{_PREFIX}{generation}": names
-    }
+    """Returns the metadata with a request, whose generation is raised above the others if necessary.
+
+    The earlier requests that it covers or displaces are removed.
+    """
+    earlier = _requests(meta)
+    generation = max([request.generation, *(row.generation + 1 for row in earlier.values())])
+    displaced = displaced_by(meta, request)
+    dropped = {key for key, row in earlier.items() if request.covers(row) or row in displaced}
+    kept = {key: value for key, value in meta.items() if key not in dropped}
+    return kept | _stored(replace(request, generation=generation))
+
+
+def disconnects_for_branch(
+    meta: Mapping[str, str] | None, other_branches: Set[str]
+) -> dict[str, str]:
+    """Returns the metadata that carries the requests to a branch, and nothing else of `meta`.
+
+    A branch does not know the branches with which it has no calls (ADR 80). It would take `dc:shop9/*` for
+    a full member, whose callers share filter chains with its own, and close all of those. So a further key
+    says which of the named datacenters are branches.
+    """
+    requests = _requests(meta).values()
+    notes = {key: value for row in requests for key, value in _stored(row).items()}
+    if named := {row.datacenter for row in requests} & other_branches:
+        notes[_BRANCHES_KEY] = ",".join(sorted(named))
+    return notes
