@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -276,6 +277,73 @@ def test_a_planned_promotion_loses_no_acknowledged_write(federation: Federation)
     t1.run(f"snapshot restore {before}")
     for machine in (t1, s1, u2):
         await_keys(machine, PRICES)
+
+
+def _assert_follows(federation: Federation, *copies: Machine) -> None:
+    primary = federation.server()
+    federation.until(
+        lambda: primary.http("PUT", "/v1/kv/prices/apple", str(federation.now).encode())
+    )
+    for machine in copies:
+        await_keys(machine, keys_at(primary))
+        assert is_read_only(machine)
+    assert not findings_at(primary)
+
+
+@starts_from(two_datacenters)
+def test_a_former_primary_holds_a_copy_although_the_entry_omits_it(federation: Federation) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    share_prices(federation, "t1", Datacenters=["dc2"], AllBranches=True)
+    federation.promote("dc2")
+    _assert_follows(federation, s1)
+    share(t1, Datacenters=None, AllBranches=True, Prefix="prices")
+    _assert_follows(federation, s1)
+    share(t1, Datacenters=["dc1"], Prefix="prices")
+    _assert_follows(federation, s1)
+    share(t1, Datacenters=["dc2"], Prefix="prices")
+    federation.until(lambda: not is_read_only(s1), 5)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize(
+    "members",
+    [
+        {"Datacenters": ["*"]},
+        {"Datacenters": ["dc2", "dc3"]},
+        {"Datacenters": ["dc2"], "AllBranches": True},
+    ],
+)
+@starts_from(two_relays_and_branch)
+def test_each_former_primary_follows_through_a_promotion_and_back(
+    federation: Federation, members: dict[str, object], force: bool
+) -> None:
+    s1, t1, u1 = (federation[name] for name in ("s1", "t1", "u1"))
+    share_prices(federation, "t1", "u1", **members)
+    for former, target in ((s1, "dc2"), (t1, "dc1")):
+        if force:
+            former.power_off()
+        federation.until(partial(federation.promote, target, force=force))
+        former.power_on()
+        federation.until(federation.server().status, 180)
+        _assert_follows(federation, former, u1)
+        if "*" not in members["Datacenters"]:
+            share(federation.server(), Datacenters=["dc3"])  # It now omits the next former primary.
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_former_primary_that_is_confined_gets_only_what_an_entry_gives_it(
+    federation: Federation,
+) -> None:
+    share_prices(federation, "t1", Datacenters=["dc2"])
+    federation.promote("dc2")
+    _assert_follows(federation, federation["s1"])
+    federation.confine("dc1")
+    write(federation["t1"], {"prices/secret": "1"})
+    federation.sleep(30)
+    assert "prices/secret" not in keys_at(federation["s1"])
 
 
 @starts_from(two_datacenters)

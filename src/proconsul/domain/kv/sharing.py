@@ -52,6 +52,8 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
     """What was copied. Of the originals, only the term is stored."""
     earlier: list[KeysVersion] | None = None
     """The copies with which promoted datacenters began, the newest last."""
+    former_primaries: list[str] | None = None
+    """The datacenters that have had the originals, and get a copy although the entry does not include them."""
 
     def inherits(self, copy: SharedPrefix, digest: str) -> bool:
         """Returns False if the sharing has ended and begun again since a copy with this `digest` was made.
@@ -134,7 +136,7 @@ class KnownKeys(GoStruct, frozen=True, gc=False):
     stored: str = ""
     """The digest of the copy that its applications see, or "" if they have none."""
     was_original: bool = False
-    """True if it has the keys from its own time as the primary."""
+    """True if it has the keys because it was their primary."""
 
 
 class KeyChangesRequest(QueryOptions, frozen=True, gc=False):

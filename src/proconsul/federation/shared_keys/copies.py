@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
@@ -58,9 +59,11 @@ class Copies:
         )
 
     def _entries(self) -> list[SharedKeysConfigEntry]:
-        """Returns the replicated entries that name this datacenter. Only the primary's response decides."""
+        """Returns the replicated entries that may apply here. Only the primary's response decides."""
         context = self._context
         entries = context.store.config_entries.all_of_type(SharedKeysConfigEntry).value
+        if context.datacenter in context.membership.roles.primaries:
+            return entries
         return [e for e in entries if e.includes(context.datacenter, is_branch=context.is_branch)]
 
     def _is_needed(self) -> bool:
@@ -126,7 +129,8 @@ class Copies:
         stored = {
             prefix: s.KnownKeys(
                 stored=(await self._local_tree(prefix)).digest,
-                was_original=record.version.primary == context.datacenter,
+                was_original=context.datacenter
+                in (record.version.primary, *(record.former_primaries or ())),
             )
             for prefix, record in context.store.kv.shared_prefixes().value.items()
         }
@@ -194,7 +198,11 @@ class Copies:
                 plan.released.append(prefix)
             return
         plan.overwritten += at_risk
-        is_current = copy and (copy.id, copy.version.term) == (share.id, share.version.term)
+        is_current = (
+            copy
+            and copy.version.term == share.version.term
+            and replace(copy, version=share.version) == share
+        )
         # A first round also stores a later position, which a promotion compares with those of other copies.
         if local.digest != received.digest or not is_current or (is_first and copy != share):
             plan.command.store(share, stamp)

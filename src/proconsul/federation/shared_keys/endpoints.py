@@ -30,7 +30,9 @@ log = logging.getLogger("proconsul.replication.shared_keys")
 async def settle_records(context: ServerContext) -> None:
     """Makes a new primary's copies the originals, and a former primary's originals a copy.
 
-    A primary also releases the prefixes that no entry has. Raises Raft's errors and `StateError`.
+    A new primary notes the former one, which goes on getting the keys even if the entry does not include
+    it. Otherwise its applications would write keys that nobody gets. A primary also releases the prefixes
+    that no entry has. Raises Raft's errors and `StateError`.
     """
     store = context.store
     if not store.tables.shared_prefixes:
@@ -38,7 +40,8 @@ async def settle_records(context: ServerContext) -> None:
     async with context.exclusively(SHARED_PREFIXES):
         term = present_term(context)
         is_primary = context.config.identity.is_primary
-        entries = store.config_entries.all_of_type(SharedKeysConfigEntry).value
+        stored = store.config_entries.all_of_type(SharedKeysConfigEntry).value
+        entries = {entry.prefix: entry for entry in stored}
         command = CopyCommand()
         for prefix, record in store.kv.shared_prefixes().value.items():
             version = record.version
@@ -48,13 +51,22 @@ async def settle_records(context: ServerContext) -> None:
             if not is_primary:
                 if record.is_original:
                     command.store(replace(record, is_original=False, version=version))
-            elif not any(entry.prefix == prefix for entry in entries):
+            elif prefix not in entries:
                 command.release(prefix)
             elif not record.is_original or version.term != term.term:
                 tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
                 start = replace(version, digest=tree.digest)
                 earlier = [*(record.earlier or ()), start][-EARLIER_MAX:]
-                command.store(replace(record, is_original=True, version=term, earlier=earlier))
+                former = {*(record.former_primaries or ()), version.primary} - {term.primary}
+                command.store(
+                    replace(
+                        record,
+                        is_original=True,
+                        version=term,
+                        earlier=earlier,
+                        former_primaries=entries[prefix].omitted(former),
+                    )
+                )
         if command.prefixes:
             await command.commit(context)
 

@@ -53,6 +53,11 @@ class _Share(Struct):
     sent: dict[str, tuple[str, float]] = field(default_factory=dict)
     """By datacenter: the digest in its last response, and the time of that."""
 
+    def includes(self, site: str, *, is_branch: bool) -> bool:
+        """Returns True if a datacenter gets the keys. A confined former primary needs the entry."""
+        is_former_primary = not is_branch and site in (self.record.former_primaries or ())
+        return is_former_primary or self.entry.includes(site, is_branch=is_branch)
+
     def note_stored(self, site: str, stored: str) -> None:
         """Notes the digest of a datacenter's copy."""
         sent, sent_s = self.sent.get(site, (None, 0.0))
@@ -129,7 +134,7 @@ class Originals:
         """A former primary keeps a suspended prefix, so that promoting it again resumes the sharing."""
         for prefix, share in self._shares.items():
             is_kept = share.problem and prefix in known and known[prefix].was_original
-            if share.entry.includes(site, is_branch=is_branch) or (is_kept and not is_branch):
+            if share.includes(site, is_branch=is_branch) or (is_kept and not is_branch):
                 yield share
 
     async def _refresh(self) -> Watch:
@@ -216,7 +221,7 @@ class Originals:
         entry = share.entry
         is_branch = self._context.membership.roles.is_branch
         now_s = asyncio.get_running_loop().time()
-        sites = {name for name in known if entry.includes(name, is_branch=is_branch(name))}
+        sites = {name for name in known if share.includes(name, is_branch=is_branch(name))}
         for site in sites.union(entry.datacenters or ()) - {WILDCARD, self._context.datacenter}:
             since_s = share.behind_since_s.get(site, share.began_s)
             if since_s is not None and now_s - since_s >= LAG_S:
@@ -229,7 +234,7 @@ def _tag(shares: list[_Share]) -> str:
         (row.record.prefix, row.record.id, row.record.version.term, row.record.version.digest)
         for row in shares
     ]
-    switches = [row.entry.overwrite_local_keys for row in shares]
+    switches = [(row.entry.overwrite_local_keys, row.record.former_primaries) for row in shares]
     return sha256(encode((parts, switches))).hexdigest()[: 2 * s.HASH_BYTES]
 
 

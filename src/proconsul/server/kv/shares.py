@@ -9,6 +9,8 @@ import uuid
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
+from msgspec.structs import replace
+
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.log.messages import MessageType
@@ -106,16 +108,14 @@ async def changing_share(
             check_prefix(entry, entries)
             if all(entry.prefix != other.prefix for other in entries):
                 command = CopyCommand()
-                command.store(
-                    s.SharedPrefix(entry.prefix, uuid.uuid4().hex, True, present_term(context))
-                )
+                command.store(new_record(context, entry))
                 await command.commit(context)
         try:
             yield
         except (StateError, RequestError):  # After other errors, the write may still be applied.
-            await _release_unnamed(context)  # noqa: ASYNC120 - a cancelled call needs no error
+            await fit_records(context)  # noqa: ASYNC120 - a cancelled call needs no error
             raise
-        await _release_unnamed(context)
+        await fit_records(context)
 
 
 def _entries(context: ServerContext) -> list[SharedKeysConfigEntry]:
@@ -135,11 +135,36 @@ def check_prefix(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfig
         raise RequestError(f"at most {s.SHARES_MAX} prefixes can be shared: combine some of them")
 
 
-async def _release_unnamed(context: ServerContext) -> None:
-    named = {entry.prefix for entry in _entries(context)}
+def new_record(context: ServerContext, entry: SharedKeysConfigEntry) -> s.SharedPrefix:
+    """Returns the record for a prefix that no entry has yet. It continues the records that it overlaps."""
+    records = context.store.tables.shared_prefixes.values()
+    replaced = [record for record in records if s.overlaps(record.prefix, entry.prefix)]
+    former = (name for record in replaced for name in record.former_primaries or ())
+    return s.SharedPrefix(
+        prefix=entry.prefix,
+        id=uuid.uuid4().hex,
+        is_original=True,
+        version=present_term(context),
+        former_primaries=entry.omitted(former),
+    )
+
+
+async def fit_records(context: ServerContext) -> None:
+    """Adapts the records of the originals to changed entries. Raises Raft's errors and `StateError`.
+
+    A prefix without an entry is released. A former primary that an entry includes becomes an ordinary
+    member, so that a later edit can drop it.
+    """
+    entries = {entry.prefix: entry for entry in _entries(context)}
     command = CopyCommand()
     for prefix, record in context.store.tables.shared_prefixes.items():
-        if record.is_original and prefix not in named:
+        if not record.is_original:
+            continue
+        if prefix not in entries:
             command.release(prefix)
+        elif (
+            former := entries[prefix].omitted(record.former_primaries or ())
+        ) != record.former_primaries:
+            command.store(replace(record, former_primaries=former))
     if command.prefixes:
         await command.commit(context)

@@ -104,7 +104,8 @@ KEYS_DIVERGED = Cause(
     investigate(
         "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. Write the changes that you"
         " recognise in the primary, but import nothing unread from a branch. To discard the others,"
-        " delete the shared-keys entry, and write it again with OverwriteLocalKeys"
+        " delete the shared-keys entry, and write it again with OverwriteLocalKeys. It must then"
+        " include {datacenter}"
     ),
 )
 KEYS_SUSPENDED = Cause(

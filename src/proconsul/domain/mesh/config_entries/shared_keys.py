@@ -6,7 +6,7 @@ Consul does not have this kind. The keys and the state of the copies are in `dom
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Self
 
 from msgspec.structs import replace
@@ -37,6 +37,11 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
         """Returns True if this datacenter gets the keys, unless it is the primary."""
         names = self.datacenters or ()
         return datacenter in names or WILDCARD in names or (is_branch and self.all_branches)
+
+    def omitted(self, full_members: Iterable[str]) -> list[str] | None:
+        """Returns those of these datacenters that the entry does not include, sorted, or None."""
+        names = {name for name in full_members if not self.includes(name, is_branch=False)}
+        return sorted(names) or None
 
     @override
     def normalize(self) -> Self:
