@@ -119,10 +119,12 @@ def test_no_older_server_shares_a_state_with_a_copy() -> None:
 def test_a_copy_follows_a_promoted_primary_only_if_it_is_not_newer(
     start: dict[str, object], follows: bool
 ) -> None:
-    earlier = [replace(COPY.version, **start)]
-    promoted = replace(COPY, version=s.KeysVersion("cloud", epoch=2), earlier=earlier)
-    assert promoted.continues(COPY, "ours") == follows
-    # The promoted datacenter may have missed that the sharing began again, unless it has begun it itself.
-    renewed = replace(promoted, id="another")
-    assert renewed.inherits(COPY, "ours") != follows
-    assert not replace(renewed, earlier=None).inherits(COPY, "ours")
+    ours = replace(COPY.version, digest="ours")
+    assert ours.precedes(replace(COPY.version, **{"digest": "theirs"} | start)) == follows
+
+
+def test_the_provenance_of_a_part_has_no_digest_of_other_keys() -> None:
+    version = replace(COPY.version, digest="all")
+    rows = [s.Provenance(prefix, version, 7) for prefix in ("prices/", "prices/eu/de/", "stock/")]
+    assert s.within("prices/eu/", rows) == [s.Provenance("prices/eu/", COPY.version, 7), rows[1]]
+    assert version.precedes(COPY.version)

@@ -5,9 +5,11 @@ A digest or a row hash has `HASH_BYTES` bytes. Lists of them travel as one byte 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import sha256
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -23,6 +25,8 @@ BYTES_MAX = 64 << 20
 """The limits for one prefix. A datacenter applies its first copy in one step."""
 EARLIER_MAX = 16
 """The number of promotions that a `SharedPrefix` records."""
+PAST_COPIES_MAX = 4 * SHARES_MAX
+"""The keys of a copy that was released before so many others count as local ones."""
 
 
 class KeysVersion(GoStruct, frozen=True, gc=False):
@@ -40,43 +44,80 @@ class KeysVersion(GoStruct, frozen=True, gc=False):
         """Only the positions of versions with the same term can be compared."""
         return self.primary, self.epoch
 
+    def precedes(self, start: KeysVersion) -> bool:
+        """Returns True if a copy of `start` lacks none of the changes that this version has."""
+        if self.term != start.term:
+            return False
+        ours = self.generation, self.index
+        theirs = start.generation, start.index
+        if self.digest and start.digest:
+            return ours < theirs or self.digest == start.digest
+        return ours <= theirs
+
+
+class Provenance(GoStruct, frozen=True, gc=False):
+    """States that the keys under a prefix have been those of a version in this datacenter."""
+
+    prefix: str = ""
+    version: KeysVersion = KeysVersion()
+    local_index: Uint64 = 0
+    """A key with at most this modify index is still as it was copied. It is 0 unless this was a copy."""
+
 
 class SharedPrefix(GoStruct, frozen=True, gc=False):
     """Proves that this datacenter has all keys of a prefix: the originals, or a read-only copy."""
 
     prefix: str = ""
     id: str = ""
-    """It is random, and lasts until the sharing ends."""
+    """It is random, and lasts while an entry has this prefix."""
     is_original: bool = False
     version: KeysVersion = KeysVersion()
     """What was copied. Of the originals, only the term is stored."""
     earlier: list[KeysVersion] | None = None
     """The copies with which promoted datacenters began, the newest last."""
     former_primaries: list[str] | None = None
-    """The datacenters that have had the originals, and get a copy although the entry does not include them."""
+    """The datacenters that had the originals, and get a copy although the entry does not include them."""
+    ancestors: list[Provenance] | None = None
+    """The copies from earlier primaries that were under other prefixes when this one was first shared."""
+    replaces_promoted: bool = False
+    """True if an edit has made this prefix out of one that `has_changed_primary`."""
 
-    def inherits(self, copy: SharedPrefix, digest: str) -> bool:
-        """Returns False if the sharing has ended and begun again since a copy with this `digest` was made.
+    @property
+    def has_changed_primary(self) -> bool:
+        """True if an earlier primary has begun to share these keys, and nobody has ended that since."""
+        return bool(self.earlier) or self.replaces_promoted
 
-        Another ID does not prove that, because a promoted datacenter may have missed the new beginning.
-        """
-        return copy.id == self.id or bool(self.earlier and not self.continues(copy, digest))
-
-    def continues(self, copy: SharedPrefix, digest: str) -> bool:
-        """Returns True if these keys descend from a copy whose content has `digest`.
-
-        It is False if the copy has changes that a promoted datacenter never got.
-        """
-        ours = copy.version
-        return self.version.term == ours.term or any(
-            start.digest == digest
-            or (ours.generation, ours.index) < (start.generation, start.index)
-            for start in self.earlier or ()
-            if start.term == ours.term
-        )
+    def starts(self) -> list[Provenance]:
+        """Returns the copies from earlier primaries from which these keys descend."""
+        promoted = (Provenance(self.prefix, version) for version in self.earlier or ())
+        return [*within(self.prefix, self.ancestors or ()), *promoted]
 
 
 SHARED_PREFIXES = Record("shared-prefix", SharedPrefix)
+PAST_COPIES = Record("past-copies", list[Provenance], is_portable=True)
+"""What this datacenter knew about prefixes whose records it has deleted, the newest last. It restricts no
+write, so servers that ignore it may join."""
+
+
+def within(prefix: str, rows: Iterable[Provenance]) -> list[Provenance]:
+    """Returns what the rows say about the keys under a prefix. Digests that cover other keys are left out."""
+    return [
+        row
+        if row.prefix.startswith(prefix)
+        else Provenance(prefix, replace(row.version, digest=""), row.local_index)
+        for row in rows
+        if overlaps(row.prefix, prefix)
+    ]
+
+
+def newest_of(rows: Iterable[Provenance], limit: int) -> list[Provenance]:
+    """Returns the last row for each prefix and term, in their order, and at most the last `limit` ones."""
+    kept: dict[object, Provenance] = {}
+    for row in rows:
+        key = row.prefix, row.version.term
+        kept.pop(key, None)
+        kept[key] = row
+    return list(kept.values())[-limit:]
 
 
 def record_key(prefix: str) -> str:

@@ -10,7 +10,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication
@@ -19,6 +18,12 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
+from proconsul.federation.shared_keys.obstacles import (
+    Obstacles,
+    find_obstacles,
+    may_overwrite,
+)
+from proconsul.federation.shared_keys.plan import Conflict, RoundPlan
 from proconsul.federation.shared_keys.transfer import Transfer
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.rpc import methods
@@ -26,12 +31,12 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
-from proconsul.server.kv.shares import CopyCommand
-from proconsul.server.replication.replicator import NAMES_PER_LINE, Replicator, RoundProgress
+from proconsul.server.kv.shares import provenance
+from proconsul.server.replication.replicator import Replicator, RoundProgress
 from proconsul.state.shared_keys import stamp_of
 from proconsul.state.watch import Watch
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
+from proconsul.util.listing import some_names
 
 WAIT_NS = 600 * 10**9
 """The longest blocking query that a server allows by default. Nothing else is sent while no key changes."""
@@ -47,8 +52,7 @@ class Copies:
         self._transfer = Transfer(self._local_tree)
         self._tag = ""
         """The tag of the last response that was committed."""
-        self._conflicts: dict[str, int] = {}
-        """By prefix: the number of keys that a copy would destroy."""
+        self._conflicts: dict[str, Conflict] = {}
         self.replicator = Replicator(
             name="shared_keys",
             replica=self,
@@ -101,19 +105,32 @@ class Copies:
         self._conflicts = {}
 
     async def _has_resolved_conflict(self) -> bool:
-        for prefix in list(self._conflicts):
-            local = await self._local_tree(prefix)
-            if prefix in self._conflicts and (received := self._transfer.trees.get(prefix)):
-                self._conflicts[prefix] = len(self._keys_at_risk(prefix, local, received))
-                if not self._conflicts[prefix]:
-                    del self._conflicts[prefix]
+        """Returns True if local writes have freed a prefix, or a part of one."""
+        for prefix, conflict in list(self._conflicts.items()):
+            if received := self._transfer.trees.get(prefix):
+                local = await self._local_tree(prefix)
+                before = conflict.obstacles.free_parts
+                conflict.obstacles = await self._obstacles(conflict.share, local, received)
+                if not set(conflict.obstacles.free_parts).issubset(before):
+                    self._conflicts.pop(prefix, None)
                     return True
         return False
 
-    def _keys_at_risk(self, prefix: str, local: KeyTree, received: KeyTree) -> set[str]:
-        """Returns the local keys that a copy would change, delete or unlock."""
-        changed = (key for key in local.differing_keys(received) if key in local.rows)
-        return {*changed, *self._context.store.tables.locks.part(prefix)}
+    async def _obstacles(
+        self, share: s.SharedPrefix, local: KeyTree, received: KeyTree
+    ) -> Obstacles:
+        context = self._context
+        copies = self._copies(share.prefix)
+        locked = context.store.tables.locks.part(share.prefix)
+        steps = find_obstacles(
+            share, (local, received), locked, copies, provenance(context, copies)
+        )
+        return await run_steps(steps, internal=True)
+
+    def _copies(self, prefix: str) -> list[s.SharedPrefix]:
+        """Returns the records that cover some key under the prefix."""
+        records = self._context.store.tables.shared_prefixes.values()
+        return [record for record in records if s.overlaps(record.prefix, prefix)]
 
     async def _local_tree(self, prefix: str) -> KeyTree:
         """Returns the tree of the keys as they are at the call."""
@@ -165,10 +182,9 @@ class Copies:
             await context.barrier()  # A round that has failed may have left a command in the log.
         while True:
             stamps = {prefix: stamp_of(context.store.tables, prefix) for prefix in shares}
-            plan = _Plan(released=sorted(context.store.tables.shared_prefixes.keys() - shares))
+            plan = RoundPlan(context.store.kv.shared_prefixes().value, is_first=not last_index)
             for changes in shares.values():
-                if not changes.is_suspended:
-                    await self._add_prefix(plan, changes, is_first=not last_index)
+                await self._add_prefix(plan, changes)
             if any(stamp_of(context.store.tables, prefix) != stamps[prefix] for prefix in shares):
                 continue  # A local write has changed the keys meanwhile.
             self._conflicts = plan.conflicts
@@ -177,43 +193,37 @@ class Copies:
         for prefix, changes in shares.items():
             if not changes.is_suspended and prefix not in plan.conflicts:
                 self._transfer.trees[prefix] = await self._local_tree(prefix)  # to share its memory
-        self._local = {prefix: tree for prefix, tree in self._local.items() if prefix in shares}
+        needed = shares.keys() | plan.held
+        self._local = {prefix: tree for prefix, tree in self._local.items() if prefix in needed}
         self._tag = rows.tag
 
-    async def _add_prefix(self, plan: _Plan, changes: s.ShareChanges, *, is_first: bool) -> None:
-        """Decides whether the keys of one prefix are replaced."""
+    async def _add_prefix(self, plan: RoundPlan, changes: s.ShareChanges) -> None:
+        """Copies a prefix, or else the parts of it that were copied before. Other copies in it stay."""
         share = changes.share
-        prefix = share.prefix
-        tables = self._context.store.tables
-        stamp = stamp_of(tables, prefix)
-        stored = tables.shared_prefixes.get(prefix)
-        local = await self._local_tree(prefix)
-        received = self._transfer.trees[prefix]
-        copy = stored if stored and share.inherits(stored, local.digest) else None
-        is_ancestor = copy is not None and share.continues(copy, local.digest)
-        at_risk = set() if is_ancestor else self._keys_at_risk(prefix, local, received)
-        if at_risk and (copy or not changes.overwrites):
-            plan.conflicts[prefix] = len(at_risk)
-            if stored and not copy:  # The sharing has ended and begun again.
-                plan.released.append(prefix)
-            return
-        plan.overwritten += at_risk
-        is_current = (
-            copy
-            and copy.version.term == share.version.term
-            and replace(copy, version=share.version) == share
-        )
-        # A first round also stores a later position, which a promotion compares with those of other copies.
-        if local.digest != received.digest or not is_current or (is_first and copy != share):
-            plan.command.store(share, stamp)
-            await run_steps(_add_rows(plan.command, local, received), internal=True)
+        copies = self._copies(share.prefix)
+        if not changes.is_suspended:
+            trees = await self._local_tree(share.prefix), self._transfer.trees[share.prefix]
+            obstacles = await self._obstacles(share, *trees)
+            parts = obstacles.free_parts
+            if may_overwrite(changes, obstacles, copies):
+                parts = [share.prefix]
+                plan.overwritten += obstacles.keys
+            elif obstacles.keys:
+                plan.conflicts[share.prefix] = Conflict(share, obstacles)
+            for part in parts:
+                stamp = stamp_of(self._context.store.tables, part)
+                await run_steps(
+                    plan.follow(replace(share, prefix=part), trees, stamp), internal=True
+                )
+        for copy in copies:
+            plan.keep(replace(copy, prefix=max(copy.prefix, share.prefix, key=len)))
 
     def findings(self) -> Iterator[Finding]:
-        """Yields a finding for each prefix that is not copied, because that would destroy keys."""
+        """Yields a finding for each prefix that is not copied whole, because that would destroy keys."""
         here = self._context.datacenter
         primary = self._context.primary.datacenter
-        for prefix, count in self._conflicts.items():
-            if prefix in self._context.store.tables.shared_prefixes:
+        for prefix, conflict in self._conflicts.items():
+            if conflict.obstacles.diverged:
                 cause = replication.KEYS_DIVERGED
                 reason = f"its copy may have changes that {primary} lacked at its promotion"
             else:
@@ -221,49 +231,12 @@ class Copies:
                 reason = (
                     f"it has keys of its own there that are locked, or not the same in {primary}"
                 )
+            following = [go_quote(part) for part in conflict.obstacles.free_parts]
+            exception = f" other than those under {some_names(following)}" if following else ""
+            keys = conflict.obstacles.keys
             yield cause.found(
-                f"{here} gets no shared keys under {go_quote(prefix)}, because {reason}. The number of"
-                f" keys that differ is {count}",
+                f"{here} gets no shared keys under {go_quote(prefix)}{exception}, because {reason}. The"
+                f" number of keys that differ is {len(keys)}",
                 datacenter=here,
                 values={"prefix": prefix},
             )
-
-
-class _Plan(Struct):
-    """What one round changes."""
-
-    released: list[str]
-    """The prefixes whose copies become local keys."""
-    command: CopyCommand = field(default_factory=CopyCommand)
-    conflicts: dict[str, int] = field(default_factory=dict)
-    overwritten: list[str] = field(default_factory=list)
-
-    async def commit(self, context: ServerContext, progress: RoundProgress) -> bool:
-        """Returns False if nothing was changed, because a local write came first."""
-        command = self.command
-        for prefix in self.released:
-            command.release(prefix)
-        progress.begin(command.size)
-        if command.prefixes:
-            await progress.apply(partial(command.commit, context), command.size)
-            if not command.is_applied:
-                return False
-        for prefix in self.released:
-            progress.log.info(
-                "the keys under %r are no longer shared, and stay as local keys", prefix
-            )
-        if self.overwritten:
-            progress.log.warning(
-                "replaced or deleted %d local keys, as OverwriteLocalKeys asks: %r",
-                len(self.overwritten), sorted(self.overwritten)[:NAMES_PER_LINE],
-            )  # fmt: skip
-        return True
-
-
-def _add_rows(command: CopyCommand, local: KeyTree, received: KeyTree) -> Steps[None]:
-    for key in local.differing_keys(received):
-        if key in received.rows:
-            command.write(received.shared_row(key))
-        else:
-            command.delete(key)
-        yield

@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.kv.sharing import EARLIER_MAX, SHARED_PREFIXES
+from proconsul.domain.kv.sharing import EARLIER_MAX, SHARED_PREFIXES, KeysVersion, SharedPrefix
 from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS, SharedKeysConfigEntry
 from proconsul.federation.shared_keys.copies import Copies
 from proconsul.federation.shared_keys.originals import Originals
@@ -44,19 +44,15 @@ async def settle_records(context: ServerContext) -> None:
         entries = {entry.prefix: entry for entry in stored}
         command = CopyCommand()
         for prefix, record in store.kv.shared_prefixes().value.items():
-            version = record.version
-            index, rows, _ = store.kv.part(prefix)
-            if record.is_original:
-                version = replace(version, generation=context.recovered_ms, index=index)
             if not is_primary:
                 if record.is_original:
+                    version = await _present_version(context, record)
                     command.store(replace(record, is_original=False, version=version))
             elif prefix not in entries:
                 command.release(prefix)
-            elif not record.is_original or version.term != term.term:
-                tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
-                start = replace(version, digest=tree.digest)
-                earlier = [*(record.earlier or ()), start][-EARLIER_MAX:]
+            elif not record.is_original or record.version.term != term.term:
+                version = await _present_version(context, record)
+                earlier = [*(record.earlier or ()), version][-EARLIER_MAX:]
                 former = {*(record.former_primaries or ()), version.primary} - {term.primary}
                 command.store(
                     replace(
@@ -69,6 +65,16 @@ async def settle_records(context: ServerContext) -> None:
                 )
         if command.prefixes:
             await command.commit(context)
+
+
+async def _present_version(context: ServerContext, record: SharedPrefix) -> KeysVersion:
+    """Returns the version of the keys that this datacenter has under the record's prefix."""
+    version = record.version
+    index, rows, _ = context.store.kv.part(record.prefix)
+    if record.is_original:
+        version = replace(version, generation=context.recovered_ms, index=index)
+    tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
+    return replace(version, digest=tree.digest)
 
 
 def shared_keys(

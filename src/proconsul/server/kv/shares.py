@@ -43,7 +43,7 @@ class CopyCommand:
         self.prefixes.append(s.PrefixChange(record.prefix, encoded, expected))
 
     def release(self, prefix: str) -> None:
-        """Deletes the record of a prefix, so that its keys are local ones."""
+        """Deletes the record of a prefix, so that its keys can be written. Their provenance is kept."""
         self.prefixes.append(s.PrefixChange(prefix))
 
     def write(self, row: s.SharedRow) -> None:
@@ -65,11 +65,35 @@ class CopyCommand:
 
     async def commit(self, context: ServerContext) -> None:
         """Proposes the parts, and sets `is_applied`. Raises Raft's errors and `StateError`."""
+        await self._keep_provenance(context)
         operation = context.rng.getrandbits(63)
         for sequence, (rows, deleted) in enumerate(self._parts):
             prefixes = None if sequence else self.prefixes
             part = s.KeyCopyRequest(operation, sequence, len(self._parts), prefixes, rows, deleted)
             self.is_applied = await context.apply(MessageType.KEY_COPY, part) is True
+
+    async def _keep_provenance(self, context: ServerContext) -> None:
+        """It is written first, because it is true whether or not the command is then applied."""
+        records = context.store.tables.shared_prefixes
+        released = {row.prefix for row in self.prefixes if not row.record}
+        if ended := [records[prefix] for prefix in sorted(released & records.keys())]:
+            rows = s.newest_of(provenance(context, ended), s.PAST_COPIES_MAX)
+            await context.put_record(s.PAST_COPIES, rows)
+
+
+def provenance(context: ServerContext, records: Iterable[s.SharedPrefix]) -> list[s.Provenance]:
+    """Returns where the keys of past copies and of these records came from, the newest last."""
+    store = context.store
+    rows = list(store.metadata.get(s.PAST_COPIES).value or ())
+    for record in records:
+        rows += record.starts()
+        if record.is_original:  # They were written here, so they are no copy.
+            now = replace(record.version, generation=context.recovered_ms, index=store.last_index())
+            rows.append(s.Provenance(record.prefix, now))
+        else:
+            newest = store.tables.kvs.newest(record.prefix) or 1
+            rows.append(s.Provenance(record.prefix, record.version, newest))
+    return rows
 
 
 def present_term(context: ServerContext) -> s.KeysVersion:
@@ -140,12 +164,17 @@ def new_record(context: ServerContext, entry: SharedKeysConfigEntry) -> s.Shared
     records = context.store.tables.shared_prefixes.values()
     replaced = [record for record in records if s.overlaps(record.prefix, entry.prefix)]
     former = (name for record in replaced for name in record.former_primaries or ())
+    term = present_term(context)
+    known = s.within(entry.prefix, provenance(context, replaced))
+    ancestors = (replace(row, local_index=0) for row in known if row.version.term != term.term)
     return s.SharedPrefix(
         prefix=entry.prefix,
         id=uuid.uuid4().hex,
         is_original=True,
-        version=present_term(context),
+        version=term,
         former_primaries=entry.omitted(former),
+        ancestors=s.newest_of(ancestors, s.SHARES_MAX) or None,
+        replaces_promoted=any(record.has_changed_primary for record in replaced),
     )
 
 

@@ -92,7 +92,8 @@ KEYS_CONFLICT = Cause(
     "A datacenter gets no shared keys under a prefix, because they would replace its own keys.",
     investigate(
         "save its keys with `proconsul kv export -datacenter {datacenter} {prefix}`, and then run"
-        " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. OverwriteLocalKeys in the"
+        " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. If a part of the prefix is"
+        " copied, delete only the keys outside that part. OverwriteLocalKeys in the"
         " shared-keys entry would replace such keys in all datacenters"
     ),
 )
