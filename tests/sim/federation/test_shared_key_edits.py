@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from itertools import count
 from random import Random
@@ -20,6 +21,7 @@ from tests.support.simulation.replicas import server_of
 from tests.support.simulation.shared_keys import (
     await_keys,
     end_sharing,
+    entry,
     findings_at,
     is_read_only,
     keys_at,
@@ -213,6 +215,29 @@ def test_a_copy_follows_a_wider_entry_beside_a_local_key_which_stays(
     await_keys(t1, {"prices/eu/milk": "2", "prices/us/tea": "local"}, 2)
     t1.run("kv delete prices/us/tea")
     await_keys(t1, keys_at(s1), 2)
+
+
+@starts_from(hub_and_branch)
+def test_a_copy_follows_a_split_and_a_merge_in_one_transaction_and_stays_read_only(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    folder = federation.directory / "shares"
+    folder.mkdir()
+    for number, prefixes in enumerate(
+        [["prices/"], [EU, "prices/us/"], ["prices/us/", EU], ["prices/"]]
+    ):
+        for path in folder.glob("share*.json"):
+            path.unlink()
+        for name, prefix in zip(("share1", "share2"), prefixes, strict=False):
+            (folder / f"{name}.json").write_text(json.dumps(entry(Name=name, Prefix=prefix)))
+        s1.run(f"config apply -prune -yes {folder}")
+        write(s1, {"prices/eu/milk": str(number), "prices/us/tea": str(number)})
+        for _ in range(10 if number else 0):
+            assert is_read_only(t1, EU)
+            federation.sleep(0.01)
+        await_keys(t1, keys_at(s1), 2)
 
 
 @starts_from(two_datacenters)

@@ -299,10 +299,20 @@ def test_a_former_primary_holds_a_copy_although_the_entry_omits_it(federation: F
     _assert_follows(federation, s1)
     share(t1, Datacenters=None, AllBranches=True, Prefix="prices")
     _assert_follows(federation, s1)
+    end_sharing(t1)
+    federation.until(lambda: s1.http("PUT", "/v1/kv/prices/own", b"1"), 5)
+    share(t1, Name="renamed", Datacenters=["dc2"], OverwriteLocalKeys=True)
+    federation.until(lambda: ("dc1", "keys-conflict") in findings_at(t1), 5)
+    s1.run("kv delete prices/own")
+    _assert_follows(federation, s1)
+    end_sharing(t1, "renamed")
     share(t1, Datacenters=["dc1"], Prefix="prices")
     _assert_follows(federation, s1)
     share(t1, Datacenters=["dc2"], Prefix="prices")
     federation.until(lambda: not is_read_only(s1), 5)
+    share(t1, Datacenters=["dc2"])
+    federation.sleep(2)
+    assert not is_read_only(s1)
 
 
 @pytest.mark.extended

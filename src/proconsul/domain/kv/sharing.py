@@ -62,6 +62,8 @@ class Provenance(GoStruct, frozen=True, gc=False):
     version: KeysVersion = KeysVersion()
     local_index: Uint64 = 0
     """A key with at most this modify index is still as it was copied. It is 0 unless this was a copy."""
+    former_primaries: list[str] | None = None
+    """If these were the originals: that field of their record."""
 
 
 class SharedPrefix(GoStruct, frozen=True, gc=False):
@@ -104,7 +106,7 @@ def within(prefix: str, rows: Iterable[Provenance]) -> list[Provenance]:
     return [
         row
         if row.prefix.startswith(prefix)
-        else Provenance(prefix, replace(row.version, digest=""), row.local_index)
+        else replace(row, prefix=prefix, version=replace(row.version, digest=""))
         for row in rows
         if overlaps(row.prefix, prefix)
     ]

@@ -123,7 +123,7 @@ class Originals:
                 for share in shares:
                     share.sent[site] = share.history.tree.digest, clock()
                 capacity = ResponseCapacity()
-                listed = [_changes(share, known, capacity) for share in shares]
+                listed = [_changes(share, site, known, capacity) for share in shares]
                 return with_meta(context, s.KeyChanges(tag=tag, shares=listed), self._index)
             if not await self._changed.wait(deadline - clock()):
                 return with_meta(context, s.KeyChanges(tag=tag), self._index)
@@ -239,12 +239,16 @@ def _tag(shares: list[_Share]) -> str:
 
 
 def _changes(
-    share: _Share, known: dict[str, s.KnownKeys], capacity: ResponseCapacity
+    share: _Share, site: str, known: dict[str, s.KnownKeys], capacity: ResponseCapacity
 ) -> s.ShareChanges:
     if share.problem:
         return s.ShareChanges(share.record, is_suspended=True)
     changes = share.history.changes_for(known.get(share.entry.prefix, s.KnownKeys()), capacity)
-    return replace(changes, share=share.record, overwrites=share.entry.overwrite_local_keys)
+    # The writer of an entry has not asked to replace the keys of a datacenter that it omits.
+    overwrites = share.entry.overwrite_local_keys and site not in (
+        share.record.former_primaries or ()
+    )
+    return replace(changes, share=share.record, overwrites=overwrites)
 
 
 def _incomplete(entry: SharedKeysConfigEntry, primary: str) -> Finding:

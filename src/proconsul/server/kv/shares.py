@@ -89,7 +89,7 @@ def provenance(context: ServerContext, records: Iterable[s.SharedPrefix]) -> lis
         rows += record.starts()
         if record.is_original:  # They were written here, so they are no copy.
             now = replace(record.version, generation=context.recovered_ms, index=store.last_index())
-            rows.append(s.Provenance(record.prefix, now))
+            rows.append(s.Provenance(record.prefix, now, former_primaries=record.former_primaries))
         else:
             newest = store.tables.kvs.newest(record.prefix) or 1
             rows.append(s.Provenance(record.prefix, record.version, newest))
@@ -160,19 +160,27 @@ def check_prefix(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfig
 
 
 def new_record(context: ServerContext, entry: SharedKeysConfigEntry) -> s.SharedPrefix:
-    """Returns the record for a prefix that no entry has yet. It continues the records that it overlaps."""
+    """Returns the record for a prefix that no entry has yet.
+
+    It continues the present and past records that it overlaps, so it does not matter whether an operator
+    edits an entry, or deletes it and writes another one.
+    """
     records = context.store.tables.shared_prefixes.values()
     replaced = [record for record in records if s.overlaps(record.prefix, entry.prefix)]
-    former = (name for record in replaced for name in record.former_primaries or ())
     term = present_term(context)
-    known = s.within(entry.prefix, provenance(context, replaced))
-    ancestors = (replace(row, local_index=0) for row in known if row.version.term != term.term)
+    ancestors = []
+    ours: list[s.Provenance] = []
+    for row in s.within(entry.prefix, provenance(context, replaced)):
+        if row.version.term == term.term:
+            ours = [*(older for older in ours if not older.prefix.startswith(row.prefix)), row]
+        else:
+            ancestors.append(s.Provenance(row.prefix, row.version))
     return s.SharedPrefix(
         prefix=entry.prefix,
         id=uuid.uuid4().hex,
         is_original=True,
         version=term,
-        former_primaries=entry.omitted(former),
+        former_primaries=entry.omitted(name for row in ours for name in row.former_primaries or ()),
         ancestors=s.newest_of(ancestors, s.SHARES_MAX) or None,
         replaces_promoted=any(record.has_changed_primary for record in replaced),
     )
