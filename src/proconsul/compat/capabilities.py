@@ -115,6 +115,8 @@ class Capability(Flag):
     """Allocates virtual IPs in another range than 240.0.0.0/4 (ADR 26)."""
     CONFIG_TRANSACTIONS = 1 << 54
     """Changes several config entries with one command, and copies the records of directories (ADR 85)."""
+    KEY_PROVENANCE = 1 << 55
+    """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
 
     @property
     def names(self) -> list[str]:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import sha256
+from typing import Annotated
 
 from msgspec import Raw
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, Uint64
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.domain.system_metadata import Record
@@ -67,7 +69,10 @@ class Provenance(GoStruct, frozen=True, gc=False):
 
 
 class SharedPrefix(GoStruct, frozen=True, gc=False):
-    """Proves that this datacenter has all keys of a prefix: the originals, or a read-only copy."""
+    """Proves that this datacenter has all keys of a prefix: the originals, or a read-only copy.
+
+    The fields of `KEY_PROVENANCE` have no guard. A leader that drops them copies less, and destroys nothing.
+    """
 
     prefix: str = ""
     id: str = ""
@@ -77,11 +82,11 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
     """What was copied. Of the originals, only the term is stored."""
     earlier: list[KeysVersion] | None = None
     """The copies with which promoted datacenters began, the newest last."""
-    former_primaries: list[str] | None = None
+    former_primaries: Annotated[list[str] | None, Capability.KEY_PROVENANCE] = None
     """The datacenters that had the originals, and get a copy although the entry does not include them."""
-    ancestors: list[Provenance] | None = None
+    ancestors: Annotated[list[Provenance] | None, Capability.KEY_PROVENANCE] = None
     """The copies from earlier primaries that were under other prefixes when this one was first shared."""
-    replaces_promoted: bool = False
+    replaces_promoted: Annotated[bool, Capability.KEY_PROVENANCE] = False
     """True if an edit has made this prefix out of one that `has_changed_primary`."""
 
     @property

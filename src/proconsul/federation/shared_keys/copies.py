@@ -19,11 +19,11 @@ from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys.obstacles import (
-    Obstacles,
+    KeyObstacles,
     find_obstacles,
     may_overwrite,
 )
-from proconsul.federation.shared_keys.plan import Conflict, RoundPlan
+from proconsul.federation.shared_keys.plan import BlockedPrefix, RoundPlan
 from proconsul.federation.shared_keys.transfer import Transfer
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.rpc import methods
@@ -52,7 +52,7 @@ class Copies:
         self._transfer = Transfer(self._local_tree)
         self._tag = ""
         """The tag of the last response that was committed."""
-        self._conflicts: dict[str, Conflict] = {}
+        self._conflicts: dict[str, BlockedPrefix] = {}
         self.replicator = Replicator(
             name="shared_keys",
             replica=self,
@@ -118,7 +118,7 @@ class Copies:
 
     async def _obstacles(
         self, share: s.SharedPrefix, local: KeyTree, received: KeyTree
-    ) -> Obstacles:
+    ) -> KeyObstacles:
         context = self._context
         copies = self._copies(share.prefix)
         locked = context.store.tables.locks.part(share.prefix)
@@ -209,7 +209,7 @@ class Copies:
                 parts = [share.prefix]
                 plan.overwritten += obstacles.keys
             elif obstacles.keys:
-                plan.conflicts[share.prefix] = Conflict(share, obstacles)
+                plan.conflicts[share.prefix] = BlockedPrefix(share, obstacles)
             for part in parts:
                 stamp = stamp_of(self._context.store.tables, part)
                 await run_steps(

@@ -27,7 +27,7 @@ from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.util.steps import Steps
 
 
-class Obstacles(Struct, frozen=True):
+class KeyObstacles(Struct, frozen=True):
     """The keys that a copy would change, delete or unlock, and that the primary has never had."""
 
     diverged: Set[str]
@@ -49,7 +49,7 @@ def find_obstacles(
     locked: Iterable[str],
     copies: Iterable[s.SharedPrefix],
     provenance: Sequence[s.Provenance],
-) -> Steps[Obstacles]:
+) -> Steps[KeyObstacles]:
     """Compares the local tree with the received one, which `trees` has in this order.
 
     `copies` are the site's records, and `provenance` includes theirs.
@@ -67,7 +67,7 @@ def find_obstacles(
             keys.add(key)
         yield
     diverged = {key for key in keys if key.startswith(read_only)}
-    return Obstacles(diverged, keys - diverged, _free_parts(share.prefix, keys, provenance))
+    return KeyObstacles(diverged, keys - diverged, _free_parts(share.prefix, keys, provenance))
 
 
 def _free_parts(prefix: str, keys: Set[str], provenance: Iterable[s.Provenance]) -> list[str]:
@@ -93,7 +93,7 @@ def _descended(share: s.SharedPrefix, provenance: Iterable[s.Provenance]) -> Ite
 
 
 def may_overwrite(
-    changes: s.ShareChanges, obstacles: Obstacles, copies: Iterable[s.SharedPrefix]
+    changes: s.ShareChanges, obstacles: KeyObstacles, copies: Iterable[s.SharedPrefix]
 ) -> bool:
     """Returns True if the operator has asked to replace these keys.
 

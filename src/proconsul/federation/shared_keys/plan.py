@@ -11,7 +11,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.kv import sharing as s
-from proconsul.federation.shared_keys.obstacles import Obstacles
+from proconsul.federation.shared_keys.obstacles import KeyObstacles
 from proconsul.federation.shared_keys.tree import KeyTree
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import CopyCommand
@@ -19,11 +19,11 @@ from proconsul.server.replication.replicator import NAMES_PER_LINE, RoundProgres
 from proconsul.util.steps import Steps
 
 
-class Conflict(Struct):
+class BlockedPrefix(Struct):
     """A prefix that is not copied whole."""
 
     share: s.SharedPrefix
-    obstacles: Obstacles
+    obstacles: KeyObstacles
 
 
 class RoundPlan(Struct):
@@ -34,7 +34,7 @@ class RoundPlan(Struct):
     held: set[str] = field(default_factory=set)
     """The prefixes that have a record afterwards."""
     command: CopyCommand = field(default_factory=CopyCommand)
-    conflicts: dict[str, Conflict] = field(default_factory=dict)
+    conflicts: dict[str, BlockedPrefix] = field(default_factory=dict)
     overwritten: list[str] = field(default_factory=list)
 
     def keep(self, copy: s.SharedPrefix) -> None:
