@@ -9,6 +9,8 @@ import uuid
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 
+from msgspec.structs import replace
+
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.log.messages import MessageType
@@ -41,7 +43,7 @@ class CopyCommand:
         self.prefixes.append(s.PrefixChange(record.prefix, encoded, expected))
 
     def release(self, prefix: str) -> None:
-        """Deletes the record of a prefix, so that its keys are local ones."""
+        """Deletes the record of a prefix, so that its keys can be written. Their provenance is kept."""
         self.prefixes.append(s.PrefixChange(prefix))
 
     def write(self, row: s.SharedRow) -> None:
@@ -63,11 +65,35 @@ class CopyCommand:
 
     async def commit(self, context: ServerContext) -> None:
         """Proposes the parts, and sets `is_applied`. Raises Raft's errors and `StateError`."""
+        await self._keep_provenance(context)
         operation = context.rng.getrandbits(63)
         for sequence, (rows, deleted) in enumerate(self._parts):
             prefixes = None if sequence else self.prefixes
             part = s.KeyCopyRequest(operation, sequence, len(self._parts), prefixes, rows, deleted)
             self.is_applied = await context.apply(MessageType.KEY_COPY, part) is True
+
+    async def _keep_provenance(self, context: ServerContext) -> None:
+        """It is written first, because it is true whether or not the command is then applied."""
+        records = context.store.tables.shared_prefixes
+        released = {row.prefix for row in self.prefixes if not row.record}
+        if ended := [records[prefix] for prefix in sorted(released & records.keys())]:
+            rows = s.newest_of(provenance(context, ended), s.PAST_COPIES_MAX)
+            await context.put_record(s.PAST_COPIES, rows)
+
+
+def provenance(context: ServerContext, records: Iterable[s.SharedPrefix]) -> list[s.Provenance]:
+    """Returns where the keys of past copies and of these records came from, the newest last."""
+    store = context.store
+    rows = list(store.metadata.get(s.PAST_COPIES).value or ())
+    for record in records:
+        rows += record.starts()
+        if record.is_original:  # They were written here, so they are no copy.
+            now = replace(record.version, generation=context.recovered_ms, index=store.last_index())
+            rows.append(s.Provenance(record.prefix, now, former_primaries=record.former_primaries))
+        else:
+            newest = store.tables.kvs.newest(record.prefix) or 1
+            rows.append(s.Provenance(record.prefix, record.version, newest))
+    return rows
 
 
 def present_term(context: ServerContext) -> s.KeysVersion:
@@ -103,16 +129,17 @@ async def changing_shares(
     async with context.exclusively(s.SHARED_PREFIXES):
         named = {entry.prefix for entry in _entries(context)}
         command = CopyCommand()
-        for prefix in sorted({entry.prefix for entry in written} - named):
-            command.store(s.SharedPrefix(prefix, uuid.uuid4().hex, True, present_term(context)))
+        for entry in written:
+            if entry.prefix not in named:
+                command.store(new_record(context, entry))
         if command.prefixes:
             await command.commit(context)
         try:
             yield
         except (StateError, RequestError):  # After other errors, the write may still be applied.
-            await _release_unnamed(context)  # noqa: ASYNC120 - a cancelled call needs no error
+            await fit_records(context)  # noqa: ASYNC120 - a cancelled call needs no error
             raise
-        await _release_unnamed(context)
+        await fit_records(context)
 
 
 def _entries(context: ServerContext) -> list[SharedKeysConfigEntry]:
@@ -132,11 +159,49 @@ def check_prefix(entry: SharedKeysConfigEntry, stored: Sequence[SharedKeysConfig
         raise RequestError(f"at most {s.SHARES_MAX} prefixes can be shared: combine some of them")
 
 
-async def _release_unnamed(context: ServerContext) -> None:
-    named = {entry.prefix for entry in _entries(context)}
+def new_record(context: ServerContext, entry: SharedKeysConfigEntry) -> s.SharedPrefix:
+    """Returns the record for a prefix that no entry has yet.
+
+    It continues the present and past records that it overlaps, so it does not matter whether an operator
+    edits an entry, or deletes it and writes another one.
+    """
+    records = context.store.tables.shared_prefixes.values()
+    replaced = [record for record in records if s.overlaps(record.prefix, entry.prefix)]
+    term = present_term(context)
+    ancestors = []
+    ours: list[s.Provenance] = []
+    for row in s.within(entry.prefix, provenance(context, replaced)):
+        if row.version.term == term.term:
+            ours = [*(older for older in ours if not older.prefix.startswith(row.prefix)), row]
+        else:
+            ancestors.append(s.Provenance(row.prefix, row.version))
+    return s.SharedPrefix(
+        prefix=entry.prefix,
+        id=uuid.uuid4().hex,
+        is_original=True,
+        version=term,
+        former_primaries=entry.omitted(name for row in ours for name in row.former_primaries or ()),
+        ancestors=s.newest_of(ancestors, s.SHARES_MAX) or None,
+        replaces_promoted=any(record.has_changed_primary for record in replaced),
+    )
+
+
+async def fit_records(context: ServerContext) -> None:
+    """Adapts the records of the originals to changed entries. Raises Raft's errors and `StateError`.
+
+    A prefix without an entry is released. A former primary that an entry includes becomes an ordinary
+    member, so that a later edit can drop it.
+    """
+    entries = {entry.prefix: entry for entry in _entries(context)}
     command = CopyCommand()
     for prefix, record in context.store.tables.shared_prefixes.items():
-        if record.is_original and prefix not in named:
+        if not record.is_original:
+            continue
+        if prefix not in entries:
             command.release(prefix)
+        elif (
+            former := entries[prefix].omitted(record.former_primaries or ())
+        ) != record.former_primaries:
+            command.store(replace(record, former_primaries=former))
     if command.prefixes:
         await command.commit(context)

@@ -91,7 +91,8 @@ KEYS_CONFLICT = Cause(
     "A datacenter gets no shared keys under a prefix, because they would replace its own keys.",
     investigate(
         "save its keys with `proconsul kv export -datacenter {datacenter} {prefix}`, and then run"
-        " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. OverwriteLocalKeys in the"
+        " `proconsul kv delete -recurse -datacenter {datacenter} {prefix}`. If a part of the prefix is"
+        " copied, delete only the keys outside that part. OverwriteLocalKeys in the"
         " shared-keys entry would replace such keys in all datacenters"
     ),
 )
@@ -103,7 +104,8 @@ KEYS_DIVERGED = Cause(
     investigate(
         "save it with `proconsul kv export -datacenter {datacenter} {prefix}`. Write the changes that you"
         " recognise in the primary, but import nothing unread from a branch. To discard the others,"
-        " delete the shared-keys entry, and write it again with OverwriteLocalKeys"
+        " delete the shared-keys entry, and write it again with OverwriteLocalKeys. It must then"
+        " include {datacenter}"
     ),
 )
 KEYS_SUSPENDED = Cause(
