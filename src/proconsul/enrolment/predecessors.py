@@ -1,10 +1,12 @@
 """Decides what a machine takes over from the one that had its name (ADR 87). The rules change nothing.
 
-Every successor learns the declarations, so that it can report what it lacks. It gets the grants only from
-an invitation that names the predecessor.
+Every successor learns the names of the services, so that it can report what it lacks. It gets their options
+and the grants only from an invitation that names the predecessor, because only that one shows them.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.invitations import Predecessor
@@ -113,16 +115,26 @@ def _is_in_force(record: Membership, former: Predecessor, service: str) -> bool:
 def inherited(
     record: Membership, machine: ListedMachine, predecessor: Predecessor | None
 ) -> tuple[ServiceDeclaration, ...]:
-    """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's.
+    """Returns the declarations for a machine that was just listed. `predecessor` is its invitation's."""
+    shown = predecessor and [
+        row for row in predecessor.services if _is_in_force(record, predecessor, row.name)
+    ]
+    return passed_on(shown or (), remembered(record, machine.datacenter, machine.node))
 
-    A stolen machine may declare other values after the operator has checked them. So those that were shown
-    stay, and of a later instance only the names are passed on.
+
+def passed_on(
+    shown: Iterable[ServiceDeclaration], latest: Iterable[ServiceDeclaration]
+) -> tuple[ServiceDeclaration, ...]:
+    """Returns the declarations that the operator was shown, and only the names of the other `latest` ones.
+
+    A thief can declare any target on a stolen machine, and root applies a declaration on the successor. So
+    no value is passed on unless the operator has had the chance to read it:
+
+        shown                latest                              result
+        nothing              pay -external 10.66.0.1:4444        the name pay
+        pay -port 80         pay -external 10.66.0.1:4444        pay -port 80
+        pay -port 80         pay -port 80, and more -port 81     pay -port 80, and the name more
     """
-    latest = remembered(record, machine.datacenter, machine.node)
-    if predecessor is None:
-        return latest
-    shown = {
-        row.id: row for row in predecessor.services if _is_in_force(record, predecessor, row.name)
-    }
-    later = (only_names(row) for row in latest if row.id not in shown)
-    return tuple(within_limits([*shown.values(), *later]))
+    kept = {row.id: row for row in shown}
+    others = (only_names(row) for row in latest if row.id not in kept)
+    return tuple(within_limits([*kept.values(), *others]))

@@ -171,7 +171,7 @@ def test_a_shop_behind_nat_returns_unattended_with_all_options(
 
 
 @starts_from(hub_and_branch)
-def test_a_plain_invitation_carries_no_grant_and_restore_makes_none(federation: Federation) -> None:
+def test_a_plain_invitation_carries_no_grant(federation: Federation) -> None:
     s1 = federation["s1"]
     t1 = federation["t1"]
     add(t1, "till -port 8080")
@@ -179,7 +179,7 @@ def test_a_plain_invitation_carries_no_grant_and_restore_makes_none(federation: 
     t1.lose_disk()
     set_up(t1, federation.invite("dc2"), "-start-empty -node t1 -role server,gateway")
     assert (t1.config / "tokens/management").exists()
-    assert "machines grant dc2/t1 till" in restore(t1, "-wait 2s").output
+    assert "No invitation has shown" in restore(t1).output
     await_row(s1, t1, "", missing="till")
     assert grants_of(t1) == []
     scrape = "/v1/internal/federation/metrics"
@@ -190,6 +190,45 @@ def test_a_plain_invitation_carries_no_grant_and_restore_makes_none(federation: 
     assert t1.as_root("services remove till")
     await_row(s1, t1, "")
     assert "Everything works" in federation.until(lambda: t1.as_root("status")).output
+
+
+@starts_from(hub_and_branch)
+def test_restore_grants_no_name(federation: Federation) -> None:
+    t1 = federation["t1"]
+    assert t1.as_root("services add till -port 8080")
+    await_row(federation["s1"], t1, "till")
+    t1.lose_disk()
+    line, _ = invite(t1)
+    set_up(t1, line, "-start-empty")
+    federation["s1"].run("machines withdraw dc2/t1 till")
+    federation.sleep(5)
+    assert "machines grant dc2/t1 till" in restore(t1, "-wait 2s").output
+    assert grants_of(t1) == []
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@starts_from(server_and_client)
+def test_a_thiefs_target_is_restored_only_if_the_invitation_has_shown_it(
+    federation: Federation, is_named: bool
+) -> None:
+    s1 = federation["s1"]
+    c1 = federation["c1"]
+    target = f"{c1.address}:4444"
+    add(c1, f"pay -external {target}")
+    await_row(s1, c1, "pay")
+    s1.run("machines revoke -force dc1/c1")
+    c1.lose_disk()
+    options = "-replace c1" if is_named else "-role client -service pay"
+    shown = s1.run(f"federation invite {options} dc1")
+    set_up(c1, re.findall(r"^proconsul\d_\S+$", shown, re.MULTILINE)[0], "-node c1")
+    result = restore(c1)
+    assert (target in shown) == (target in result.output) == bool(result) == is_named
+    assert bool(definitions(c1)) == is_named
+    if not is_named:
+        assert "No invitation has shown" in result.output
+        assert "services add pay" in result.output
+        assert c1.as_root("services add pay -port 8080")
+        assert "no services to restore" in restore(c1).output
 
 
 @starts_from(server_and_client)
@@ -357,7 +396,7 @@ def test_a_primary_that_returns_from_its_snapshot_misses_its_services(
     await_row(s1, s1, "db")
     snapshot = federation.snapshot("dc1")
     s1.lose_disk()
-    federation.rebuild(s1, snapshot)
+    assert "services add db -port 5432" in federation.rebuild(s1, snapshot)
     assert "Service db" in s1.as_root("status").output
     federation.until(lambda: s1.run("machines grant dc1/s1 db"))
     assert restore(s1)

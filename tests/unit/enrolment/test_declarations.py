@@ -251,6 +251,35 @@ def test_a_successor_gets_only_the_values_that_its_invitation_has_shown() -> Non
         )
 
 
+@given(APPLICATIONS)
+def test_an_invitation_that_shows_nothing_passes_on_only_names(application: Definition) -> None:
+    old = Shop("shop7")
+    new = Shop("shop7", enrolled_s=2)
+    [service] = declared(application.document())
+    record = old.record.merged(Membership.of(old.row(service))).merged(new.record)
+    assert predecessors.inherited(record, new.machine, None) == (
+        ServiceDeclaration(service.name, service.id, omitted=("options",)),
+    )
+
+
+def test_every_value_that_is_passed_on_changes_the_line_that_is_shown() -> None:
+    upstream = UpstreamDeclaration("db", 5432, 5432)
+    samples = {str: "other", int: 7, bool: True, tuple: ("-tag",), type(None): {"key": "value"}}
+
+    def variants(row: Any, *skipped: str) -> list[Any]:
+        values = msgspec.structs.asdict(row)
+        return [
+            replace(row, **{name: samples[type(value)]})
+            for name, value in values.items()
+            if name not in skipped
+        ]
+
+    upstreams = [upstream, replace(upstream, name_port=0), *variants(upstream)]
+    services = [TILL, *variants(TILL, "upstreams")]
+    services += [replace(TILL, upstreams=(row,)) for row in upstreams]
+    assert len({service.describe() for service in services}) == len(services)
+
+
 def test_an_earlier_invitation_does_not_undo_the_withdrawal_from_a_successor() -> None:
     first = Shop("shop7")
     second = Shop("shop7", enrolled_s=2)

@@ -173,10 +173,8 @@ def _explain_replacement(created: CreatedInvitation) -> None:
         " has declared them, so check them if it was stolen:"
     )
     for service in created.declared:
-        notes = [f"{flag} not remembered" for flag in service.omitted]
-        if service.name not in created.services:
-            notes.append("not granted")
-        err(printable(f"    {service.command()}" + (f"  # {', '.join(notes)}" if notes else "")))
+        notes = () if service.name in created.services else ("not granted",)
+        err(printable(f"    {service.describe(*notes)}"))
 
 
 def _script_for_cluster(parsed: Parsed, created: CreatedInvitation, namespace: str) -> str:

@@ -30,8 +30,9 @@ from proconsul.util.command_errors import CommandError, UsageError
 def run(parsed: Parsed) -> None:
     """Shows the services that "proconsul services add" had put on this machine's
     predecessor, and adds them with the same ports and names. It asks no questions, can be
-    repeated, and succeeds if there are none. Run it as root. It never grants a name:
-    "proconsul federation invite -replace" carries the grants.
+    repeated, and succeeds if there are none. Run it as root. It never grants a name.
+    Only "proconsul federation invite -replace" shows and carries the options and the
+    grants. After any other invitation, this command can only name the services.
 
     $ proconsul services restore -dry-run
     $ proconsul services restore
@@ -44,10 +45,12 @@ def run(parsed: Parsed) -> None:
     if services:
         out(f"==> The predecessor of {machine.name} had these services:")
     else:
-        out("==> There are no services to restore")
+        out(
+            "==> There are no services to restore: either none was passed on to this machine, or each has"
+            f" been added or removed since. Add any other with {machine.command('services add')}"
+        )
     for service in services:
-        note = f"  # not remembered: {' '.join(service.omitted)}" if service.omitted else ""
-        out(f"    {service.command()}{note}")
+        out(f"    {service.describe()}")
     if not parsed["dry-run"]:
         _restore_all(machine, services, parsed["wait"])
     out_result(parsed, {"DryRun": parsed["dry-run"], "Services": to_builtins(services)})

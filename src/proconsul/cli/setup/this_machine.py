@@ -13,10 +13,12 @@ from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.domain.enrolment.machines import EDGE
+from proconsul.enrolment.declarations import missing_file
+from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor
 from proconsul.host.setup.options import SetupOptions
-from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS
+from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS, MachineSpec
 from proconsul.host.setup.this_machine import SetupResult, set_up
 from proconsul.util import defaults
 from proconsul.util.command_errors import file_errors
@@ -101,6 +103,19 @@ def _print_commands(result: SetupResult) -> None:
         out(f"    {shlex.join(command)}")
 
 
+def _print_inherited(spec: MachineSpec) -> None:
+    """Shows the services that a snapshot has passed on, since no invitation has shown them."""
+    with host.as_owner(spec.directory):
+        services = missing_file.read(spec.data)
+    if services:
+        out(
+            "==> `proconsul services restore` adds these services of the snapshot. The old machine has"
+            " declared them, so check them if it was stolen:"
+        )
+    for service in services or ():
+        out(f"    {service.describe()}")
+
+
 def _print_next_steps(result: SetupResult) -> None:
     spec = result.spec
     token = spec.config / MANAGEMENT_TOKEN_FILE
@@ -111,6 +126,8 @@ def _print_next_steps(result: SetupResult) -> None:
         out(
             f"==> To bring the services of its predecessor back, run `proconsul services restore{option}`"
         )
+    if spec.snapshot and not spec.invitation:
+        _print_inherited(spec)
     if EDGE in spec.roles:
         out(
             "\nLet the internet reach this machine at the TCP ports 80 and 443, and point a host name"

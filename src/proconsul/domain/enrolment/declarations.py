@@ -106,6 +106,24 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
     def has_valid_names(self) -> bool:
         return not (name_problem(self.name) or name_problem(self.id))
 
+    @property
+    def has_only_names(self) -> bool:
+        """True if none of the options was passed on, so that the instance cannot be restored."""
+        return ALL_OPTIONS in self.omitted
+
+    def describe(self, *notes: str) -> str:
+        """Returns the line that operators check: `command`, and a comment with `notes` and all other values."""
+        remarks = [f"{flag} not passed on" for flag in self.omitted]
+        for row in self.upstreams:
+            if not row.name_port:
+                remarks.append(f"{row.name} has no host name")
+            elif row.name_port != row.port:
+                remarks.append(f"the host name of {row.name} has the port {row.name_port}")
+            if row.leaves_short_name:
+                remarks.append(f"{row.name} has no short host name")
+        comment = ", ".join((*remarks, *notes))
+        return f"{self.command()}  # {comment}" if comment else self.command()
+
     def command(self) -> str:
         """Returns the `services add` that comes closest. A flag cannot set both ports of an upstream."""
         return shlex.join(("proconsul", "services", "add", self.name, *self._flags()))

@@ -27,6 +27,12 @@ def restore(
 
     Until the monotonic `deadline`, it waits for a leader and for the grants of a new machine.
     """
+    if declared.has_only_names and not _exists(machine, declared):
+        raise CommandError(
+            "No invitation has shown its options, so this machine has got only its name. Only `federation"
+            " invite -replace` shows them, as far as they are remembered then. If you know this service,"
+            f" add it with {machine.command(f'services add {declared.name}')} and its options"
+        )
     needed = sorted(ESSENTIAL.intersection(declared.omitted))
     if needed and not _exists(machine, declared):
         raise CommandError(

@@ -30,7 +30,7 @@ from proconsul.domain.federation.generations import latest_lineage
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GOSSIP_KEYS, RECOVERY, GossipKeys, Recovery
-from proconsul.enrolment.predecessors import remembered
+from proconsul.enrolment.predecessors import passed_on, remembered
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.enrolment.validation import is_gossip_key
 from proconsul.federation.membership import restore
@@ -159,8 +159,15 @@ class Rebuild:
         return credentials
 
     def _inherited(self, record: Membership) -> tuple[ServiceDeclaration, ...]:
-        """Returns the services of the lost server. A snapshot is not trusted either."""
-        services = remembered(record, self._spec.datacenter, self._spec.machine.name)
+        """Returns the services of the lost server, for `setup` to show. A snapshot is not trusted either.
+
+        The operator has chosen the snapshot, but not the later declarations that the survivors have.
+        """
+        place = self._spec.datacenter, self._spec.machine.name
+        latest = remembered(record, *place)
+        present = {row.id for row in latest}
+        saved = (row for row in remembered(self._saved.record, *place) if row.id in present)
+        services = passed_on(saved, latest)
         return services if are_valid(services) else ()
 
     def _own_secrets(self) -> dict[str, str]:
