@@ -1,7 +1,7 @@
 """Applies `-shared`, `-separate` and `-protocol` of `services add`, on the issuer's leader (ADR 53).
 
 A machine's tokens cannot write config entries. With a granted name, it may choose for its own datacenter, and
-set the protocol of a service that has no other instance. It never changes an operator's entry.
+change the protocol of a service that has no other instance. It never changes an operator's entry.
 A branch makes no choice, and keeps the protocol to itself (ADR 61).
 """
 
@@ -227,12 +227,20 @@ def _refuse_namesake(name: str, here: str, holders: Set[str], by_hand: Set[str])
 def _defaults(
     context: ServerContext, settings: ServiceSettings, other_machines: Set[str], unread: Set[str]
 ) -> kinds.ServiceConfigEntry | None:
+    """Returns the entry for `-protocol`, or None if none is needed. Raises `SettingsRefusedError`.
+
+    A protocol that is in force only by default is stored, too, so that a later `proxy-defaults` does not
+    change it. That affects no call now, so other instances are no obstacle.
+    """
     name = settings.name
     entries = ChainEntries.of(context.store.config_entries.find)
     stored = entries.service(name)
-    present = protocol_of(stored, entries.proxy)
-    if settings.protocol in ("", present):
+    chosen = stored.protocol if stored else ""
+    present = chosen or protocol_of(None, entries.proxy)
+    if settings.protocol in ("", chosen):
         return None
+    if stored is None and settings.protocol == present:
+        return _protocol_entry(context, name, present)
     if stored and not _is_unedited(context, stored):
         author = "the centre" if context.is_branch else "an operator"
         reason = f"{author} has written its service-defaults"
@@ -242,8 +250,9 @@ def _defaults(
         reason = f"the primary cannot check for other instances in {listing(unread)}"
     else:
         return _protocol_entry(context, name, settings.protocol)
+    origin = "" if chosen else " by default"
     raise SettingsRefusedError(
-        f"The protocol of {name} is {present}, and {reason}. Leave -protocol out, or set Protocol ="
+        f"The protocol of {name} is {present}{origin}, and {reason}. Leave -protocol out, or set Protocol ="
         f' "{settings.protocol}" in the service-defaults of {name} with `proconsul config write`'
     )
 

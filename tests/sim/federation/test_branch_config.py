@@ -159,3 +159,33 @@ def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
         _write(federation, _intentions("stock") | {"Sources": [source]})
         assert [row["Action"] for row in json.loads(copy())["Sources"]] == ["deny"]
     assert json.loads(copy())["Sources"][0].items() >= source.items()
+
+
+@pytest.mark.parametrize("name", ["s1", "t1"])
+@starts_from(hub_and_branch)
+def test_a_chosen_protocol_outlasts_a_later_default(federation: Federation, name: str) -> None:
+    machine = federation[name]
+    AddedService(machine, "ssh", options="-protocol tcp")
+    AddedService(machine, "db")
+    AddedService(machine, "other")
+    result = machine.as_root("services add db -protocol tcp")
+    assert ("Callers in other datacenters" in result.output) == (name == "t1")
+
+    def protocol(service: str) -> str:
+        sidecar = machine.get(f"/v1/agent/service/{service}-sidecar-proxy")
+        return sidecar["Proxy"].get("Config", {}).get("protocol")
+
+    _write(federation, HTTP)
+    federation.until(lambda: protocol("other") == "http")
+    assert [protocol("ssh"), protocol("db")] == ["tcp", "tcp"]
+
+
+@starts_from(hub_and_branch)
+def test_a_protocol_that_cannot_be_stored_is_refused(federation: Federation) -> None:
+    t1 = federation["t1"]
+    _write(federation, {"Kind": "service-defaults", "Name": "db", "MaxInboundConnections": 5})
+    AddedService(t1, "db")
+    federation.until(lambda: t1.get("/v1/config/service-defaults/db"))
+    result = t1.as_root("services add db -protocol tcp")
+    assert not result
+    assert 'set Protocol = "tcp"' in result.output

@@ -76,7 +76,8 @@ _INSTANCE_FLAGS = {
     strings_flag("meta", "Metadata of the instance, as KEY=VALUE. May be repeated."),
     string_flag(
         "protocol",
-        f"The protocol of all instances: {', '.join(PROTOCOLS)}. Default: the present one, or tcp.",
+        f"The protocol of all instances: {', '.join(PROTOCOLS)}. Without it, proxy-defaults"
+        " decide, or else it is tcp.",
     ),
     bool_flag(SHARED, "The name is the same service in other datacenters, and calls fail over."),
     bool_flag(
@@ -107,12 +108,12 @@ def add(parsed: Parsed) -> None:
 
     For a database or an API that runs no agent, this machine's sidecar forwards the calls:
 
-    $ proconsul services add -external db.example.com:5432 db
+    $ proconsul services add -external db.example.com:5432 -protocol tcp db
     $ proconsul services add -external cache.example.com:6380 -tls cache
 
     If another datacenter has the name, say whether it is the same service:
 
-    $ proconsul services add -port 5432 -separate db
+    $ proconsul services add -port 5432 -protocol tcp -separate db
 
     With -id, a new version runs beside the old one, with a sidecar of its own:
 

@@ -112,7 +112,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return ALL_OPTIONS in self.omitted
 
     def describe(self, *notes: str) -> str:
-        """Returns the line that operators check: `command`, and a comment with `notes` and all other values."""
+        """Returns the line that operators check: `command`, and a comment with other values and `notes`."""
         remarks = [f"{flag} not passed on" for flag in self.omitted]
         for row in self.upstreams:
             if not row.name_port:

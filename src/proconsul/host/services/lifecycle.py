@@ -96,6 +96,11 @@ def add(machine: Installed, request: InstanceRequest, report: Progress) -> Defin
             _delete_unused_tls_copies(machine, service.id)
         missing.forget(machine, service.id)
         _publish_names(machine, report)
+    if settings.protocol and machine.is_in_branch():
+        report(
+            f"==> The protocol {settings.protocol} holds in this branch. Callers in other datacenters follow"
+            f" the service-defaults of {service.name} at the centre, so set it there, too"
+        )
     if settings.choice:
         report(f"==> {service_options.summary(machine, settings)}")
     return merged
@@ -176,7 +181,10 @@ def _install(
     if not _until(partial(service_tokens.works, machine, token), REPLICATION_S):
         raise ApiError(f"{machine.config.datacenter} has not copied the token from the primary")
     if not _until(partial(service_options.are_in_force, machine, settings), REPLICATION_S):
-        raise ApiError(f"{machine.config.datacenter} has not copied the primary's config entries")
+        raise ApiError(
+            f"{machine.config.datacenter} has not copied the primary's config entries, or the servers"
+            " are too old to store these options"
+        )
     _register(machine, replace(service, token=token))
     if machine.has_units:
         plan = UnitFiles.observe([unit]).plan_install({unit: texts.sidecar_drop_in(service.id)})

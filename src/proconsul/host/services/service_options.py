@@ -18,8 +18,8 @@ from proconsul.util.command_errors import UsageError
 def requested(
     machine: Installed, service: Definition, protocol: str, choice: str
 ) -> ServiceSettings:
-    """Returns the settings to send. A protocol that is in force is left out. Raises `ApiError`."""
-    if protocol and protocol == _protocol(machine, service.name):
+    """Returns the settings to send. A protocol that is already stored is left out. Raises `ApiError`."""
+    if protocol and protocol == _stored_protocol(machine, service.name):
         protocol = ""
     return ServiceSettings(service.name, service.id, protocol, choice)
 
@@ -68,7 +68,7 @@ def restorable_choice(machine: Installed, name: str, was_separate: bool) -> str:
 
 def are_in_force(machine: Installed, settings: ServiceSettings) -> bool:
     """Returns True once this datacenter has copied the entries from the primary."""
-    if settings.protocol and settings.protocol != _protocol(machine, settings.name):
+    if settings.protocol and settings.protocol != _stored_protocol(machine, settings.name):
         return False
     if not settings.choice:
         return True
@@ -109,6 +109,12 @@ def _choice(entry: models.ServiceFailoverConfigEntry, here: str) -> str:
 def _protocol(machine: Installed, name: str) -> str:
     chain = machine.agent(AgentTokenKind.DNS).mesh.discovery_chain(name).chain
     return chain.protocol if chain else ""
+
+
+def _stored_protocol(machine: Installed, name: str) -> str:
+    """Returns the protocol in the service's own entry, or "" if it follows the default."""
+    entry = machine.agent(AgentTokenKind.DNS).config.get("service-defaults", name)
+    return str((entry or {}).get("Protocol") or "")
 
 
 def _failover(machine: Installed, name: str) -> models.ServiceFailoverConfigEntry | None:
