@@ -14,6 +14,7 @@ from proconsul.cli.reports import LINE_CHARS
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.federation.remedies import Clause
 from proconsul.host.installed import Installed
 from proconsul.host.status.advice import advise, federation_details, problems
 from proconsul.host.status.diagnosis import diagnose
@@ -23,6 +24,7 @@ from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
+from proconsul.util.quoting import without_marks
 
 
 @command(JSON_FLAG, DIR_FLAG, usage="[options] [SITE]", failed=2)
@@ -52,7 +54,8 @@ def show(parsed: Parsed) -> int:
                 ConfigError,
             ):
                 machine = Installed.load(directory, AGENT_FILE, SECRETS_FILE, SOCKETS_FILE)
-            finding = CONFIGURATION_INVALID.found("invalid", values={"error": str(error)})
+            values = {"error": Clause(without_marks(str(error)))}
+            finding = CONFIGURATION_INVALID.found("invalid", values=values)
             rows.append(StatusRow.of("Configuration", finding))
         observed = observe(machine)
     rows += diagnose(observed)
@@ -98,7 +101,7 @@ def _mark(row: StatusRow) -> str:
 def _print_advice(advice: dict[StatusRow, str]) -> None:
     subjects: dict[str, list[str]] = {}
     for row, remedy in advice.items():
-        subjects.setdefault(remedy, []).append(row.subject)
+        subjects.setdefault(remedy, []).append(without_marks(row.subject))
     if any(row.is_problem for row in advice):
         out("\nWhat to do:")
     else:

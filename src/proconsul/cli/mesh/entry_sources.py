@@ -6,12 +6,12 @@ The API for single intentions takes neither. `primary` is a client for the prima
 from __future__ import annotations
 
 import json
-import shlex
 
 from proconsul.cli.mesh.intention_names import source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
 from proconsul.client import Client
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
+from proconsul.domain.federation.remedies import command_word
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
 
@@ -53,7 +53,7 @@ def allow(primary: Client, intentions: list[Intention]) -> None:
         if old is None:
             added.append(_source(intention))
         elif old.action != "allow":
-            sides = shlex.join((source_of(intention), entry.name))
+            sides = " ".join(map(command_word, (source_of(intention), entry.name)))
             raise CommandError(
                 f"an intention restricts {source_of(intention)}: leave that caller out, or run"
                 f" `proconsul intention create -replace {sides}`"

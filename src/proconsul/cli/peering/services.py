@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from contextlib import suppress
 
 from proconsul.cli.command import (
@@ -26,6 +25,7 @@ from proconsul.cli.reports import table
 from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
@@ -111,7 +111,8 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
             if primary.intention.check(source=others, destination=service).allowed:
                 err(
                     f"Warning: The other services of {peer} may call it too. To prevent that, run"
-                    f" `proconsul intention create -replace -deny {shlex.join((others, service))}`."
+                    " `proconsul intention create -replace -deny"
+                    f" {command_word(others)} {command_word(service)}`."
                 )
 
 

@@ -46,6 +46,7 @@ from proconsul.domain.mesh.rules import (
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
+from proconsul.util.quoting import quoted_string
 
 PATHS_MAX = 64
 """Limits the requests to the servers, and the size of the report."""
@@ -140,7 +141,7 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         replace(entrance.overrides, name=name, datacenter=hop.datacenter),
     )
     if found.error:
-        yield _Branch((*first, found.unknown_hop(hop, f'service:read on "{name}"')))
+        yield _Branch((*first, found.unknown_hop(hop, f"service:read on {quoted_string(name)}")))
         return
     chain = found.response.chain
     hop = replace(hop, details=tuple(withheld_entries(facts)))

@@ -21,9 +21,11 @@ from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
+from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT
+from proconsul.util.quoting import escape_marks
 
 CATALOG_PERMISSIONS = "service:read and node:read on all names"
 
@@ -138,5 +140,5 @@ class Facts:
 
 
 def _denied(hop: Hop, reason: str, permissions: str = CATALOG_PERMISSIONS) -> Hop:
-    values = {"permissions": permissions}
+    values = {"permissions": Clause(escape_marks(permissions))}
     return hop.unknown(calls.HIDDEN.found(reason, datacenter=hop.datacenter, values=values))

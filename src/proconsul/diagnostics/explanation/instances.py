@@ -3,7 +3,6 @@ services."""
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -17,13 +16,21 @@ from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.diagnosis.findings import Finding, sentence
 from proconsul.domain.diagnosis.maintenance import maintenance_of
 from proconsul.domain.federation.branch_gateways import CONCEALED_ADDRESS
-from proconsul.domain.federation.remedies import Remedy, investigate, remedy_text, restart_agent
+from proconsul.domain.federation.remedies import (
+    Clause,
+    Remedy,
+    fill_note,
+    investigate,
+    remedy_text,
+    restart_agent,
+)
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
+from proconsul.util.quoting import without_marks
 
 InstanceRows = Sequence[catalog.CheckServiceNode]
 
@@ -47,24 +54,26 @@ def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     )
     address = row.best_address(wan=wan)
     place = "" if address == CONCEALED_ADDRESS else f" at {host_port(address)}"
-    return f"{row.service.id} on {row.node.node}{place}: {checks or 'passing'}"
+    return without_marks(f"{row.service.id} on {row.node.node}{place}: {checks or 'passing'}")
 
 
 def _output(check: catalog.HealthCheck) -> str:
     return shortened(check.notes if check.type == "maintenance" else check.output) or "no output"
 
 
-def restart_sidecars(rows: InstanceRows) -> str:
+def restart_sidecars(rows: InstanceRows) -> Clause:
     """Returns the remedy that starts the first of these proxies."""
     steps = (
         f"run `{kubectl('delete', row.service)}`"
         if namespace_of(row.service)
-        else f"on {row.node.node}, restart the proxy as "
-        f"`proconsul connect envoy -proxy-id {shlex.quote(row.service.id)}`"
+        else fill_note(
+            "on {node}, restart the proxy as `proconsul connect envoy -proxy-id {id}`",
+            {"node": row.node.node, "id": row.service.id},
+        )
         for row in rows[:3]
         if row.service.kind
     )
-    return "; ".join(steps) or "restart it"
+    return Clause("; ".join(steps) or "restart it")
 
 
 def _none_healthy(hop: Hop, rows: InstanceRows, remedy: Remedy | None = None) -> Finding:
@@ -80,12 +89,15 @@ def _repair(rows: InstanceRows) -> Remedy | None:
     for row in rows[:DETAILS_MAX]:
         failing = [check for check in row.checks or () if check.status == catalog.CRITICAL]
         if failing and namespace_of(row.service):
-            return investigate(f"its pod is not ready: see `{kubectl('describe', row.service)}`")
+            command = Clause(kubectl("describe", row.service))
+            return investigate("its pod is not ready: see `{command}`", command=command)
         if any(check.check_id == catalog.SERF_CHECK_ID for check in failing):
             restart = restart_agent(row.node.datacenter, [row.node.node])
-            return investigate(f"its agent is down: {remedy_text(restart)}")
+            return investigate("its agent is down: {restart}", restart=Clause(remedy_text(restart)))
         if row.service.kind and any(check.type == "tcp" and check.service_id for check in failing):
-            return investigate(f"its Envoy does not listen: {restart_sidecars([row])}")
+            return investigate(
+                "its Envoy does not listen: {restart}", restart=restart_sidecars([row])
+            )
     return None
 
 

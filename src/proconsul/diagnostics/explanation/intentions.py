@@ -33,6 +33,7 @@ from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
+from proconsul.util.quoting import quoted_string
 
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
@@ -50,7 +51,7 @@ def intention_hop(
         if own and facts.home in (own.branches or ()):  # A branch can read only its own copy.
             return intention_hop(facts, service, datacenter, proxies, copy=facts.home)
     if found.error:
-        return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
+        return found.unknown_hop(hop, f"intentions:read on the service {quoted_string(service)}")
     matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
     site = CallerSite.of(facts.call.datacenter, datacenter, found.response.branches or ())
     deciding = ixn.BySource(matching).deciding(source) if peer else site.deciding(matching, source)
@@ -129,7 +130,7 @@ def _by_default(
         mesh_requests.IntentionQueryRequest(datacenter=hop.datacenter, check=check),
     )
     if found.error:
-        return found.unknown_hop(hop, f'service:read on "{service}"')
+        return found.unknown_hop(hop, f"service:read on {quoted_string(service)}")
     if found.response.allowed != facts.default_allows and is_comparable:
         return hop.unknown(intentions.DEFAULT_DIFFERS.found())
     if facts.default_allows:
@@ -180,7 +181,7 @@ def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop
     request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
     found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
     if found.error:
-        return found.unknown_hop(hop, f'service:read on "{service}"')
+        return found.unknown_hop(hop, f"service:read on {quoted_string(service)}")
     central = Settings(found.response.proxy_config).text("protocol").lower()
     protocols = {_protocol(row.service, central) for row in proxies} or {central}
     if protocols.issubset(HTTP_PROTOCOLS):

@@ -6,7 +6,6 @@ whether the route works. If it does not, the diagnosis of `federation status` sa
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 
@@ -35,6 +34,7 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import (
     NO_HELP,
+    Clause,
     investigate,
     provided,
     remedy_text,
@@ -206,8 +206,10 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
         hop = hop.with_steps(only_gateways + provided("proxies may cross it", hop.steps))
     if hop and hop.has_cause(calls.PROXY_SILENT, calls.CONNECTION_CLOSED) and first:
         other = investigate(
-            f"allow TCP from the gateways of {there} to the proxy, and give their token "
-            f"service:read on {shlex.quote(target.service)}"
+            "allow TCP from the gateways of {there} to the proxy, and give their token "
+            "service:read on {service}",
+            there=there,
+            service=target.service,
         )
         hop = hop.with_steps(hop.steps + provided(NO_HELP, other))
     yield from filter(None, [hop])
@@ -295,7 +297,7 @@ def _dial(
         hop.datacenter,
     ):
         reason = f"No proxy answers from {facts.home}, but the call takes another route: {error}"
-        remedy = investigate(f"ask an agent of {facts.call.datacenter}")
+        remedy = investigate("ask an agent of {datacenter}", datacenter=facts.call.datacenter)
         return hop.unknown(cause.found(reason, remedy=remedy))
     match reach:
         case Reach.VERIFIED:
@@ -315,10 +317,11 @@ def _dial(
             reason = f"No proxy answers a TLS handshake through {address}: {error}"
             return conclude(cause.found(reason, values={"restart": restart_sidecars(proxies)}))
         case _:
-            nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
+            nodes = [row.node.node for row in proxies[:DIALS_MAX]]
             reason = f"The proxy behind {address} has no valid certificate: {error}"
             are_pods = proxies and namespace_of(proxies[0].service)
-            restart = (
-                restart_sidecars(proxies) if are_pods else remedy_text(restart_agent("", nodes))
-            )
+            of_agents = remedy_text(restart_agent("", nodes))
+            if not nodes:
+                of_agents = "on its node, run `systemctl restart proconsul`"
+            restart = restart_sidecars(proxies) if are_pods else Clause(of_agents)
             return conclude(calls.LEAF_INVALID.found(reason, values={"restart": restart}))

@@ -229,10 +229,12 @@ def _of_handshake(
         return calls.LEAF_INVALID, ask
     if reach is Reach.NOT_CONNECTED:
         mode = investigate('set MeshGateway.Mode = "local" in proxy-defaults')
-        remedy = investigate(f"start the gateway at {address}, or allow TCP to it")
+        remedy = investigate("start the gateway at {address}, or allow TCP to it", address=address)
         only_gateways = () if is_local else provided("only gateways may cross the firewall", mode)
         return calls.NOT_CONNECTED, remedy + only_gateways
-    route = investigate(f"allow TCP from the gateways of {here} to those of {peer}")
+    route = investigate(
+        "allow TCP from the gateways of {here} to those of {peer}", here=here, peer=peer
+    )
     route += provided(
         "this agent is a client without a proxy, which our gateways refuse",
         investigate("run this command on the caller's machine"),

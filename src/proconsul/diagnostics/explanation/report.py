@@ -8,6 +8,7 @@ from typing import Self
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
+from typing_extensions import override
 
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow, Severity, sentence
 
@@ -42,7 +43,9 @@ class Hop(FindingRow, frozen=True):
     verdict: Verdict = Verdict.WORKS
     details: tuple[str, ...] = ()
 
+    @override
     def __post_init__(self) -> None:
+        FindingRow.__post_init__(self)
         force_setattr(self, "severity", self.verdict.severity)
 
     def works(self, reason: str) -> Self:

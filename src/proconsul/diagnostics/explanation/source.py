@@ -31,6 +31,7 @@ from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
+from proconsul.util.quoting import quoted_string
 
 
 class Entrance(NamedTuple):
@@ -173,7 +174,9 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
     )
     found = facts.get(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)
     if found.error:
-        return Entrance(found.unknown_hop(hop, f'service:read and intentions:read on "{source}"'))
+        return Entrance(
+            found.unknown_hop(hop, f"service:read and intentions:read on {quoted_string(source)}")
+        )
     allowed = {go_lower(row.settings.destination_name): row for row in found.response.upstreams}
     if (upstream := allowed.get(go_lower(name))) is None:
         intention = intention_hop(facts, name, hop.datacenter, ())
@@ -200,7 +203,7 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:
-        return Entrance(found.unknown_hop(hop, f'service:read on "{name}"'))
+        return Entrance(found.unknown_hop(hop, f"service:read on {quoted_string(name)}"))
     links = [
         link
         for link in found.response.services or ()

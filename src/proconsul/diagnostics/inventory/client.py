@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
+from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options
@@ -127,7 +128,9 @@ class InventoryClient:
 
     def note_missing_rule(self, datacenter: str, rule: str, resource: str = "") -> None:
         """Adds a gap for a rule that the token does not have. `resource` becomes its kind."""
-        finding = requests.LISTING_FILTERED.found(datacenter=datacenter, values={"rule": rule})
+        finding = requests.LISTING_FILTERED.found(
+            datacenter=datacenter, values={"rule": Clause(rule)}
+        )
         self.gaps.append(replace(FindingRow.of(finding), kind=resource))
 
     async def everywhere(

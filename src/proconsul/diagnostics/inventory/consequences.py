@@ -11,7 +11,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import losses
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
-from proconsul.domain.federation.remedies import Remedy, investigate
+from proconsul.domain.federation.remedies import Clause, Remedy, investigate
 from proconsul.domain.federation.states import exposed
 
 
@@ -77,7 +77,7 @@ def _consequence(here: DatacenterFacts, cause: Cause) -> Finding:
         precaution = investigate("run three or five servers")
     elif cause is losses.GATEWAYS_LOST and len(exposed(here.gateways) or here.gateways) < 2:
         flag = " with -expose-servers" if exposed(here.gateways) else ""
-        precaution = investigate(f"run two mesh gateways{flag}")
+        precaution = investigate("run two mesh gateways{flag}", flag=Clause(flag))
     elif cause is losses.PRIMARY_LOST and here.lacks_token_replication:
         precaution = investigate("set acl.enable_token_replication")
     return cause.found(datacenter=here.name, remedy=precaution + cause.remedy)

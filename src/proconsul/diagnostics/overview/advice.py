@@ -141,7 +141,7 @@ def _about_silent_server(overview: Overview, node: str) -> Iterator[Finding]:
 def _also_for_pods(remedy: Remedy) -> Remedy:
     """Names no command to restart servers that may be pods, because their namespace is not known here."""
     return tuple(
-        replace(step, action=Action.INVESTIGATE, note=f"restart {' and '.join(step.nodes)}")
+        replace(step, action=Action.INVESTIGATE, note="restart " + step.where)
         if step.action == Action.RESTART_AGENT and any(map(is_chart_node, step.nodes))
         else step
         for step in remedy

@@ -188,7 +188,9 @@ def _link(source: str, to: str, observation: Observation, absence: FindingRow | 
 def not_known(source: str, to: str) -> FindingRow:
     """Returns the problem of a datacenter that is missing in the probe report of `source`."""
     reason = f"{source} knows no datacenter {to}."
-    remedy = investigate(f"look at `proconsul members -wan` in {source}, and at its replication")
+    remedy = investigate(
+        "look at `proconsul members -wan` in {source}, and at its replication", source=source
+    )
     problem = FindingRow.of(requests.NO_SUCH_DATACENTER.found(reason, remedy=remedy))
     return replace(problem, hop=DialStage.UNKNOWN_DATACENTER.value)
 

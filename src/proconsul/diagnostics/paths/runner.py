@@ -203,8 +203,8 @@ def _unknown_hop(hop: Hop, problem: FindingRow) -> Hop:
         return failed(hop, problem)
     finding = received_finding(problem)
     if finding.cause is requests.SILENT:
-        note = f"test the opposite direction, or run this test on a server of {hop.datacenter}"
-        finding = replace(finding, remedy=investigate(note))
+        note = "test the opposite direction, or run this test on a server of {datacenter}"
+        finding = replace(finding, remedy=investigate(note, datacenter=hop.datacenter))
     return hop.unknown(finding)
 
 

@@ -12,8 +12,9 @@ from typing import NamedTuple
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
-from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.federation.remedies import fill_note, investigate
 from proconsul.util.gocase import go_lower
+from proconsul.util.quoting import quoted_name
 
 _PLACE = "{node} in {datacenter}"
 _EVIDENCE: dict[str, tuple[str, str]] = {
@@ -42,10 +43,11 @@ class Outage(NamedTuple):
             remedy = investigate("ask again with a global token that reads all services")
             return self.cause.found(reason, datacenter=site, remedy=remedy)
         caller = self.caller if self.caller and may_read(self.caller_site, self.caller) else ""
-        calls = f"calls from {caller} in {self.caller_site}" if caller else "its calls"
+        calls = f"calls from {quoted_name(caller)} in {self.caller_site}" if caller else "its calls"
+        service = quoted_name(self.service)
         if self.down is None:
             return self.cause.found(
-                f"{self.service} has no instance that can take {calls}",
+                f"{service} has no instance that can take {calls}",
                 datacenter=site,
                 service=self.service,
                 values={"source": caller},
@@ -59,15 +61,15 @@ class Outage(NamedTuple):
         }
         count = self.down.instances
         if count > 1:
-            lack = f"none of the {count} instances of {self.service} is healthy"
+            lack = f"none of the {count} instances of {service} is healthy"
         else:
-            lack = f"{self.service} has no healthy instance"
+            lack = f"{service} has no healthy instance"
         return self.cause.found(
-            f"{lack}{effect.get(self.cause, '')}: {state.format_map(names)}",
+            f"{lack}{effect.get(self.cause, '')}: {fill_note(state, names)}",
             datacenter=site,
             node=node,
             service=self.service,
-            remedy=investigate(f"{action} {_PLACE}".format_map(names)) if action else None,
+            remedy=investigate(action + " " + _PLACE, **names) if action else None,
         )
 
 

@@ -207,7 +207,7 @@ class OwnSite:
                 return [received(row, row.datacenter or here) for row in rows]
             except UnknownMethodError:
                 reason = f"the server {node} is too old to report on its health"
-                remedy = investigate(f"upgrade proconsul on {node}")
+                remedy = investigate("upgrade proconsul on {node}", node=node)
                 return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
             except (ProconsulError, TimeoutError) as error:
                 reason += f": {str(error) or 'timeout'}"
@@ -239,7 +239,11 @@ class OwnSite:
         for name in sorted(self._parts.detoured):
             yield routes.DETOUR.found(
                 f"calls to {name} take a detour through a relay",
-                remedy=investigate(f"repair the link from {self._context.datacenter} to {name}"),
+                remedy=investigate(
+                    "repair the link from {here} to {name}",
+                    here=self._context.datacenter,
+                    name=name,
+                ),
             )
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable, Set
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.system_metadata import Record
+from proconsul.util.quoting import shell_word
 
 CLUSTER = "kubernetes"
 """The key of the cluster's token in an enrolment, and the name of its additional policy."""
@@ -71,4 +71,4 @@ def namespace_of(service: NodeService) -> str:
 def kubectl(verb: str, service: NodeService) -> str:
     """Returns a command about the pod of an instance. A name from a registration never becomes a flag."""
     pod = (service.meta or {}).get("pod-name", "")
-    return f"kubectl {verb} -n {shlex.quote(namespace_of(service))} {shlex.quote('pod/' + pod)}"
+    return f"kubectl {verb} -n {shell_word(namespace_of(service))} {shell_word('pod/' + pod)}"

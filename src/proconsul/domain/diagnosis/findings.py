@@ -5,27 +5,24 @@ Detection belongs to the features, and their JSON reports show each finding as a
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Self
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 from typing_extensions import override
 
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.federation.remedies import Remedy, Step, remedy_text
+from proconsul.domain.federation.remedies import Clause, Remedy, Values, investigate, remedy_text
+from proconsul.util.quoting import without_marks
 
 # These placeholders in a declared remedy stand for the place of the finding.
 DATACENTER = "{datacenter}"
 NODE = "{node}"
 PEER = "{peer}"
 SERVICE = "{service}"
-
-_PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
-_COMMAND = re.compile(r"(`proconsul [^`]*`)")
 
 
 class Severity(StrEnum):
@@ -101,9 +98,9 @@ class Cause(Struct, frozen=True, eq=False):
     def __repr__(self) -> str:
         return f"Cause({self.id!r})"
 
-    def remedy_for(self, **values: str) -> Remedy:
+    def remedy_for(self, **values: str | Clause) -> Remedy:
         """Returns the remedy with its placeholders filled. One without a value reads `<name>`."""
-        return tuple(_fill_step(step, values) for step in self.remedy)
+        return tuple(step.filled(values) for step in self.remedy)
 
     def found(
         self,
@@ -116,7 +113,7 @@ class Cause(Struct, frozen=True, eq=False):
         depends_on: tuple[str, ...] = (),
         remedy: Remedy | None = None,
         severity: Severity | None = None,
-        values: Mapping[str, str] | None = None,
+        values: Values | None = None,
     ) -> Finding:
         """Returns a finding of this cause. The default `reason` is the description.
 
@@ -139,7 +136,7 @@ class Finding(Struct, frozen=True, kw_only=True):
 
     cause: Cause
     reason: str
-    """What was observed, with names and addresses."""
+    """What was observed. It has names and the output of checks, so it is one line without code spans."""
     remedy: Remedy
     severity: Severity
     datacenter: str = ""
@@ -150,6 +147,9 @@ class Finding(Struct, frozen=True, kw_only=True):
     """Other datacenters whose faults can explain it, such as the primary for a replica."""
     fault: str = ""
     """Findings with the same fault, such as `gateway/dc2`, are symptoms of one failed component."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "reason", without_marks(self.reason))
 
     @property
     def advice(self) -> str:
@@ -183,6 +183,21 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
     """The faults that the evidence leaves open, if the cause alone does not name one."""
     fault: str = ""
     """Findings with the same fault, such as `gateway/dc2`, have one cause."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "reason", without_marks(self.reason))
+        if self._has_unquoted_name():
+            steps = investigate(without_marks(self.remedy))
+            force_setattr(self, "steps", steps)
+            force_setattr(self, "remedy", remedy_text(steps))
+
+    def _has_unquoted_name(self) -> bool:
+        """True if a server of 0.3.0 has put a name's backticks into the remedy. Remove in 0.5.0."""
+        return any(
+            name in self.remedy or shlex.quote(name) in self.remedy
+            for name in (self.name, self.node)
+            if "`" in name
+        )
 
     @staticmethod
     def of(finding: Finding) -> FindingRow:
@@ -221,22 +236,3 @@ def sentence(clause: str) -> str:
     if not clause:
         return ""
     return clause[0].upper() + clause[1:] + ("" if clause.endswith((".", "?")) else ".")
-
-
-def _fill_step(step: Step, values: Mapping[str, str]) -> Step:
-    """Fills the placeholders. Names come from registrations, so a note's commands quote them."""
-    quoted = {name: shlex.quote(value) for name, value in values.items() if value}
-
-    def fill(template: str, words: Mapping[str, str] = values) -> str:
-        return _PLACEHOLDER.sub(lambda match: words.get(match[1]) or f"<{match[1]}>", template)
-
-    parts = _COMMAND.split(step.note)
-    return replace(
-        step,
-        datacenter=fill(step.datacenter),
-        nodes=tuple(map(fill, step.nodes)),
-        argv=tuple(map(fill, step.argv)),
-        condition=fill(step.condition),
-        note="".join(fill(part, quoted if _COMMAND.match(part) else values) for part in parts),
-        peer=fill(step.peer),
-    )

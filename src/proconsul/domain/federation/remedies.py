@@ -2,21 +2,30 @@
 
 A remedy is a sequence of steps. Steps with a `condition` are alternatives that the evidence leaves open.
 Servers and commands may differ in version, so the fields are plain strings on the wire.
+
+In the text of a step, backticks mark commands, and the console offers those for copying. Only our own
+templates may contain them. So a detector never formats a name into a note, but passes it as a value:
+
+    investigate("restart {service}, or run `proconsul services remove {service}`", service=name)
+
+`fill_note` quotes the value for its place. It finds the code spans before it fills them, and a quoted name
+has no backtick, so every later reader of the text finds the same spans.
 """
 
 from __future__ import annotations
 
 import re
-import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from itertools import groupby
+from typing import NamedTuple
 
 from msgspec.structs import force_setattr, replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator import quorum_recovery
+from proconsul.util.quoting import escape_marks, quoted_name, shell_word
 
 WAN_ADDRESS = "<WAN address>:<port>"
 LAN_ADDRESS = "<LAN address>:<port>"
@@ -43,10 +52,21 @@ AT_CENTRE = "at the centre, "
 
 _SINGLE_COMMAND = re.compile(
     r"(proconsul|systemctl|journalctl|timedatectl|kubectl|helm) "
-    r"([\w @%+=:,./-]|<[\w ]+>|'[^'\x00-\x1f]*')+",
+    r"([\w @%+=:,./-]|<[\w ]+>|'[^'\x00-\x1f]*'|\"'\"|\$'([\w ,./:=-]|\\x)*')+",
     re.ASCII,
 )
 """Names come from registrations, so a line that could start a second program is not a command."""
+_FIELD = re.compile(r"\{([a-z_]+)\}")
+
+
+class Clause(NamedTuple):
+    """A value that is our own text, and is not quoted. Any name in it must be quoted already."""
+
+    text: str
+
+
+Values = Mapping[str, str | Clause]
+"""What fills the fields of a template, such as `{node}`. A string is an untrusted name."""
 
 
 class Action(StrEnum):
@@ -92,7 +112,7 @@ _TEXTS: dict[str, str] = {
     Action.SET_GATEWAY_FLAG: "on {where}, run `{command}`",
     Action.SET_GATEWAY_TOKEN: "on {where}, copy the secret `gateway` from machine-tokens.json in the data "
     "directory to /etc/proconsul/tokens/gateway",
-    Action.SET_PROXY_TOKEN: "on {where}, give {command} new tokens, or deregister them: repeat `proconsul "
+    Action.SET_PROXY_TOKEN: "on {where}, give {names} new tokens, or deregister them: repeat `proconsul "
     "services add NAME`, or else register the services again and restart their Envoys",
     Action.RUN_GATEWAY: "on {where}, restart the gateway as `{command}` "
     "(under systemd, by its unit proconsul-gateway)",
@@ -113,7 +133,7 @@ _TEXTS: dict[str, str] = {
     Action.RESTORE_ANEW: "erase the data directories of the servers of {datacenter}, and restore it from a "
     "later snapshot, or else with an invitation (docs/how-to/runbooks/lost-datacenter.md)",
     Action.ADD_SOURCE: "on {where}, add `{argv[1]}` to the Sources of the service-intentions entry "
-    "{argv[0]}, with `proconsul config write`",
+    "{name}, with `proconsul config write`",
     Action.WAIT: "{note}, so ask again in a minute",
     Action.INVESTIGATE: "{note}",
 }
@@ -172,32 +192,87 @@ class Step(ReportRecord, frozen=True):
             self._describe()
 
     def _describe(self) -> None:
-        """Sets the derived fields. Names come from registrations, so they are quoted for the shell."""
-        datacenter = f"the peer {self.peer}" if self.peer else self.datacenter or "the primary"
-        words = (word if word in _PLACEHOLDERS else shlex.quote(word) for word in self.argv)
+        """Sets the derived fields. Names come from registrations, so they are quoted."""
+        place = self.datacenter and quoted_name(self.datacenter)
+        datacenter = f"the peer {quoted_name(self.peer)}" if self.peer else place or "the primary"
+        words = (word if word in _PLACEHOLDERS else shell_word(word) for word in self.argv)
         template = _TEXTS[self.action]
-        machines = " and ".join(self.nodes) or f"{self.machines} of {datacenter}"
-        where = machines if self.nodes or "{where}" in template else self.datacenter
+        machines = " and ".join(map(quoted_name, self.nodes)) or f"{self.machines} of {datacenter}"
+        where = machines if self.nodes or "{where}" in template else place
         if self.namespace and self.action in _KUBERNETES_TEXTS:
             where = f"the cluster of {datacenter}"
             template = "in the cluster of {datacenter}, " + _KUBERNETES_TEXTS[self.action]
         # Without this flag, the servers could lose their image.
         template = template.replace("{upgrade}", "`helm upgrade --reuse-values`")
+        pods = " ".join(map(shell_word, self.nodes))
         values = {
-            "namespace": shlex.quote(self.namespace),
-            "servers": f"-- {shlex.join(self.nodes)}" if self.nodes else "-l component=server",
+            "namespace": shell_word(self.namespace),
+            "servers": f"-- {pods}" if pods else "-l component=server",
             "where": machines,
             "datacenter": datacenter,
             "command": " ".join(words),
-            "argv": self.argv,
+            "argv": tuple(map(escape_marks, self.argv)),
+            "names": " ".join(map(quoted_name, self.argv)),
+            "name": quoted_name(self.argv[0]) if self.argv else "",
             "note": self.note,
         }
-        # The template is split before it is filled, so that a backtick in a name marks no command.
-        parts = [part.format_map(values) for part in template.split("`")]
-        marked = *parts[1::2], *self.note.split("`")[1::2]
+        what = template.format_map(values)
+        marked = what.split("`")[1::2]
         force_setattr(self, "where", where)
-        force_setattr(self, "what", "`".join(parts))
+        force_setattr(self, "what", what)
         force_setattr(self, "commands", tuple(filter(_SINGLE_COMMAND.fullmatch, marked)))
+
+    def filled(self, values: Values) -> Step:
+        """Returns a declared step with its fields filled. One without a value reads `<name>`."""
+
+        def plain(template: str) -> str:
+            return _fill(template, values, str)
+
+        def argument(template: str) -> str:
+            if self.action == Action.ALLOW_TCP:  # Its arguments are parts of a sentence.
+                return fill_note(template, values)
+            return _fill(template, values, as_argument)
+
+        return replace(
+            self,
+            datacenter=plain(self.datacenter),
+            nodes=tuple(map(plain, self.nodes)),
+            argv=tuple(map(argument, self.argv)),
+            condition=fill_note(self.condition, values),
+            note=fill_note(self.note, values),
+            peer=plain(self.peer),
+        )
+
+
+def as_argument(name: str) -> str:
+    """Returns a name for `argv`, or `<name>` if it would be taken for a flag or for a placeholder of ours.
+
+    No quoting helps against a service named `-http-addr=evil:80`, which would get the operator's token.
+    """
+    return "<name>" if name.startswith("-") or name in _PLACEHOLDERS else name
+
+
+def command_word(name: str) -> str:
+    """Returns a name as one argument of a command in a message."""
+    return shell_word(as_argument(name))
+
+
+def fill_note(template: str, values: Values) -> str:
+    """Returns the template with each value quoted for a sentence, or between backticks for a shell."""
+    return "`".join(
+        _fill(part, values, command_word if at % 2 else quoted_name)
+        for at, part in enumerate(template.split("`"))
+    )
+
+
+def _fill(template: str, values: Values, quote: Callable[[str], str]) -> str:
+    def field(match: re.Match[str]) -> str:
+        value = values.get(match[1])
+        if isinstance(value, Clause):
+            return value.text
+        return quote(value) if value else f"<{match[1]}>"
+
+    return _FIELD.sub(field, template)
 
 
 Remedy = tuple[Step, ...]
@@ -229,9 +304,9 @@ def run(datacenter: str, *arguments: str, machines: Machines = Machines.A_SERVER
     )
 
 
-def investigate(note: str) -> Remedy:
-    """Returns a remedy that needs an operator's judgement."""
-    return (Step(Action.INVESTIGATE, note=note),)
+def investigate(note: str, **values: str | Clause) -> Remedy:
+    """Returns a remedy that needs an operator's judgement. Any `values` fill the note, which is our text."""
+    return (Step(Action.INVESTIGATE, note=fill_note(note, values) if values else note),)
 
 
 def at_centre(remedy: Remedy) -> Remedy:
@@ -261,9 +336,10 @@ def before_return(datacenter: str, node: str) -> Remedy:
 
     Such servers learn of it only from the new ones. Until then, a majority of them elects its own leader.
     """
-    note = (
-        f"if {node} has not run since {datacenter} was recovered, first move its raft directory away and"
-        " keep it, because its data is from an earlier generation"
+    note = fill_note(
+        "if {node} has not run since {datacenter} was recovered, first move its raft directory away and"
+        " keep it, because its data is from an earlier generation",
+        {"node": node, "datacenter": datacenter},
     )
     return (Step(Action.INVESTIGATE, datacenter, (node,), note=note),)
 
@@ -287,12 +363,17 @@ def look_there(datacenter: str) -> Remedy:
 
 def look_from_here(datacenter: str) -> Remedy:
     """Returns the remedy for a fault that a reachable datacenter has among its own findings."""
-    command = shlex.join(("proconsul", "federation", "status", datacenter))
-    return (Step(Action.INVESTIGATE, datacenter, note=f"run `{command}` for the remedy"),)
+    note = fill_note(
+        "run `proconsul federation status {name}` for the remedy", {"name": datacenter}
+    )
+    return (Step(Action.INVESTIGATE, datacenter, note=note),)
 
 
 def allow_tcp(datacenter: str, source: str, destination: str) -> Remedy:
-    """Returns the remedy that opens the firewall in front of `destination`, which is in `datacenter`."""
+    """Returns the remedy that opens the firewall in front of `destination`, which is in `datacenter`.
+
+    `source` and `destination` are parts of a sentence, in which names must be quoted.
+    """
     return (Step(Action.ALLOW_TCP, datacenter, argv=(source, destination)),)
 
 

@@ -12,6 +12,7 @@ from proconsul.domain.federation.remedies import (
     Action,
     Remedy,
     Step,
+    as_argument,
     provided,
     run,
 )
@@ -60,12 +61,15 @@ def start_gateway(datacenter: str, *, is_registered: bool) -> Remedy:
 
 def export(datacenter: str, service: str, peer: str) -> Remedy:
     """Returns the remedy that exports a service. `peer` is the exporter's name for the importer."""
-    return run(datacenter, "services", "export", "-name", service, "-consumer-peers", peer)
+    return run(
+        datacenter, "services", "export", "-name", as_argument(service), "-consumer-peers", peer
+    )
 
 
 def allow(datacenter: str, source: str, peer: str, service: str) -> Remedy:
     """Returns the remedy that lets a peer's `source` call our service."""
-    return run(datacenter, "intention", "create", "-replace", f"peer:{peer}/{source}", service)
+    sides = f"peer:{peer}/{source}", as_argument(service)
+    return run(datacenter, "intention", "create", "-replace", *sides)
 
 
 def allow_at_peer(peer: str, source: str, service: str) -> Remedy:

@@ -39,6 +39,7 @@ from proconsul.federation.status.probe import ProbeOutcome
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.mesh.proxycfg.address_rules import FEDERATION_SOURCES
 from proconsul.rpc.dialer import DialStage
+from proconsul.util.quoting import quoted_name
 
 _CERTIFICATE = {
     cause
@@ -215,7 +216,7 @@ class Diagnosis:
 
     def _first_contact(self, gateway: Gateway) -> Remedy:
         name = self.theirs.datacenter
-        opening = allow_tcp(name, f"the servers of {self.here}", str(gateway))
+        opening = allow_tcp(name, f"the servers of {self.here}", quoted_name(str(gateway)))
         return (
             *look_there(name),
             self._new_address(str(gateway)),

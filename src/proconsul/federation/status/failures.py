@@ -22,6 +22,7 @@ from proconsul.domain.errors import AccessDeniedError, AclNotFoundError, NoLeade
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     SECRET,
+    Clause,
     Machines,
     Remedy,
     investigate,
@@ -35,6 +36,7 @@ from proconsul.net.tcp import ConnectError
 from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.util.errors import RemoteError
+from proconsul.util.quoting import escape_marks, quoted_name
 
 ProbeT = TypeVar("ProbeT", bound=Probe)
 
@@ -155,7 +157,7 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
 
 def _of_tls(error: tls.TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:
     if isinstance(error, tls.TlsNameError):
-        remedy = handshakes.MISSING_NAME.remedy_for(name=repr(error.needed))
+        remedy = handshakes.MISSING_NAME.remedy_for(name=Clause(escape_marks(repr(error.needed))))
         failure = Failure.at(
             DialStage.TLS, handshakes.MISSING_NAME, reason, remedy, gateway=gateway
         )
@@ -177,23 +179,23 @@ def denied(
     here: str, primary: str, access: str, reason: str, *, has_token: bool, is_managed: bool
 ) -> Failure:
     """The primary does not allow our server `operator = "<access>"` on federation states."""
-    wanted = f"a token of {primary} with {TOKEN_RULES}"
+    wanted = Clause(f"a token of {quoted_name(primary)} with {TOKEN_RULES}")
     if not has_token:
         problem = "no replication token is set here"
-        remedy = f"set acl.tokens.replication on this datacenter's servers to {wanted}"
+        remedy = "set acl.tokens.replication on this datacenter's servers to {wanted}"
     elif is_error(reason, AclNotFoundError):
         problem = f"{primary} does not know the replication token that is set here"
-        remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
+        remedy = "correct acl.tokens.replication on this datacenter's servers: {wanted}"
     else:
-        problem = f'the replication token lacks `operator = "{access}"`'
-        remedy = f"add that permission in {primary}: acl.tokens.replication must be {wanted}"
+        problem = f'the replication token lacks operator = "{access}"'
+        remedy = "add that permission in {primary}: acl.tokens.replication must be {wanted}"
     reason = (
         f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
     )
     rules = " ".join(TOKEN_RULES.split("`")[1::2])
     policy = f"replication-{here}"
     steps = (
-        *investigate(remedy),
+        *investigate(remedy, primary=primary, wanted=wanted),
         *run(primary, "acl", "policy", "create", "-name", policy, "-rules", rules),
         *run(primary, "acl", "token", "create", "-policy-name", policy),
         *run(here, "acl", "set-agent-token", "replication", SECRET, machines=Machines.EVERY_SERVER),

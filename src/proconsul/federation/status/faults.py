@@ -27,6 +27,7 @@ from proconsul.domain.federation.remedies import (
     Remedy,
     Step,
     allow_tcp,
+    as_argument,
     at_centre,
     enrol_again,
     look_there,
@@ -38,6 +39,7 @@ from proconsul.domain.federation.remedies import (
 from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.address import host_port
+from proconsul.util.quoting import quoted_name
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
@@ -64,12 +66,13 @@ class GatewayGroup(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        nodes = " or ".join(self.nodes)
+        nodes = " or ".join(map(quoted_name, self.nodes))
         return f"the gateway of {self.datacenter}" + (f" on {nodes}" if nodes else "")
 
     @property
     def wan_addresses(self) -> str:
-        found = " and ".join(host_port(row.best_address(wan=True)) for row in self.rows)
+        addresses = (host_port(row.best_address(wan=True)) for row in self.rows)
+        found = " and ".join(map(quoted_name, addresses))
         return found or "its WAN address"
 
     @property
@@ -180,7 +183,10 @@ class GatewayGroup(Struct, frozen=True):
         service = self.rows[0].service.service if self.rows else MESH_GATEWAY
         remedy = self.restart(new_token=True)
         if not self.is_managed:  # an enrolled machine gets its own token again, which reaches less
-            remedy = run("", "acl", "token", "create", "-service-identity", service) + remedy
+            remedy = (
+                run("", "acl", "token", "create", "-service-identity", as_argument(service))
+                + remedy
+            )
         return Failure.at(
             DialStage.SNI,
             routes.GATEWAY_TOKEN,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX
-from proconsul.domain.federation.remedies import investigate, look_there, provided
+from proconsul.domain.federation.remedies import Clause, investigate, look_there, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status import blame
@@ -24,6 +24,7 @@ from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.federation.transport.routes import parse_hop
 from proconsul.rpc.dialer import DialStage
+from proconsul.util.quoting import quoted_name
 
 _NO_ANSWER = SuspectedFault.WAN_ADDRESS, SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
 _TUNNEL_CODES = (
@@ -146,7 +147,9 @@ class RelayDiagnosis:
             suspects = (SuspectedFault.FIREWALL,)
             fault = blame.link(source, target)
             reason = f"the link from {source} to {target} is broken: {reason}"
-            repair = investigate(f"repair the network between {source} and {target}")
+            repair = investigate(
+                "repair the network between {source} and {target}", source=source, target=target
+            )
             remedy = group.remedies(suspects, source) + provided("it is open", repair)
         elif all(row.is_critical for row in exposed(group.rows)):
             suspects = (SuspectedFault.GATEWAY_DOWN,)
@@ -161,7 +164,7 @@ class RelayDiagnosis:
 
 def _ignores_relays(group: GatewayGroup) -> Failure:
     name = group.datacenter
-    nodes = " and ".join(group.nodes) or group.name
+    nodes = Clause(" and ".join(map(quoted_name, group.nodes)) or group.name)
     return Failure.at(
         DialStage.SNI,
         routes.GATEWAY_IGNORES_RELAYS,

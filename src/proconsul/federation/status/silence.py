@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.federation.remedies import provided
+from proconsul.domain.federation.remedies import Clause, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.federation.status.failures import ProbeT
 from proconsul.federation.status.status_report import DatacenterRow
@@ -33,7 +33,7 @@ def switched_off(name: str, nodes: Sequence[str], seen_s: float) -> Finding:
     return routes.SITE_SILENT.found(
         f"{name} {state}. Most likely it has no power, or no connection to the internet",
         datacenter=name,
-        values={"machines": machines},
+        values={"machines": Clause(machines)},
     )
 
 

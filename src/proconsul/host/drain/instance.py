@@ -15,6 +15,7 @@ from proconsul.domain.catalog.types import (
     PASSING,
     WARNING,
 )
+from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import proxy_filter
@@ -50,7 +51,8 @@ def find_proxy(
         return found[0]
     if name in services:
         raise UnknownInstanceError(
-            f"{name} has no sidecar that counts its calls: use `proconsul maint -enable -service {name}`"
+            f"{name} has no sidecar that counts its calls: use"
+            f" `proconsul maint -enable -service {command_word(name)}`"
         )
     raise UnknownInstanceError(
         f"This agent has no sidecar or gateway for {name} that the token may read:"

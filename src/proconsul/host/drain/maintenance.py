@@ -7,6 +7,7 @@ import time
 from contextlib import suppress
 
 from proconsul.domain.catalog.types import API_GATEWAY, CRITICAL, INGRESS_GATEWAY
+from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.host.drain import waiting
 from proconsul.host.drain.envoy import Envoy, EnvoyError
@@ -59,7 +60,7 @@ def drain(
 
 def undo_command(instance: ProxiedInstance) -> str:
     """Returns the command that ends the drain, as messages quote it."""
-    return f"`proconsul services undrain {instance.id}`"
+    return f"`proconsul services undrain {command_word(instance.id)}`"
 
 
 def undrain(instance: ProxiedInstance, address: str, timeout_s: float) -> None:

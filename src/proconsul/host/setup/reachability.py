@@ -67,7 +67,9 @@ def branch_finding(machine: LocalMachine, witness: str, own: ProbeReport) -> Fin
         return None
     reason = f"{witness} reaches this branch, but perhaps through another gateway"
     finding = machine.found(causes.GATEWAY_UNVERIFIED, reason)
-    return replace(finding, remedy=investigate(f"check the federation's status in {witness}"))
+    return replace(
+        finding, remedy=investigate("check the federation's status in {witness}", witness=witness)
+    )
 
 
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:

@@ -21,6 +21,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
+from proconsul.util.quoting import quoted_name
 
 OUTPUT_CHARS_MAX = 80
 
@@ -55,7 +56,9 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     yield from (_other_row(machine, registered, instance) for instance in sorted(others))
     for proxy_id, problems in sorted(registered.proxy_problems.items()):
         state = problems[0] + (f" (and {len(problems) - 1} more)" if problems[1:] else "")
-        yield StatusRow.of(f"Proxy {proxy_id}", machine.found(causes.PROXY_INCOMPLETE, state))
+        yield StatusRow.of(
+            f"Proxy {quoted_name(proxy_id)}", machine.found(causes.PROXY_INCOMPLETE, state)
+        )
 
 
 def _node_rows(machine: LocalMachine, registered: ObservedRegistrations) -> Iterator[StatusRow]:
@@ -65,7 +68,8 @@ def _node_rows(machine: LocalMachine, registered: ObservedRegistrations) -> Iter
             yield StatusRow.of("Node", machine.found(maintenance.NODE_MAINTENANCE, state))
         else:
             yield StatusRow.of(
-                f"Check {check.check_id}", machine.found(causes.CHECK_FAILS, _describe(check))
+                f"Check {quoted_name(check.check_id)}",
+                machine.found(causes.CHECK_FAILS, _describe(check)),
             )
 
 
@@ -112,7 +116,7 @@ def _added_finding(
 def _other_row(
     machine: LocalMachine, registered: ObservedRegistrations, instance: str
 ) -> StatusRow:
-    subject = f"Service {instance}"
+    subject = f"Service {quoted_name(instance)}"
     application = registered.services[instance].proxy.destination_service_id
     if planned := _maintenance(machine, registered, application or instance):
         return StatusRow.of(subject, planned)

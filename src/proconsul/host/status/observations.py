@@ -12,6 +12,7 @@ from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
+from proconsul.domain.federation.remedies import Clause
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
@@ -41,7 +42,9 @@ class LocalMachine:
     has_units: bool = True
     has_management_token: bool = False
 
-    def found(self, cause: Cause, reason: str, service: str = "", **values: str) -> Finding:
+    def found(
+        self, cause: Cause, reason: str, service: str = "", **values: str | Clause
+    ) -> Finding:
         """Returns a finding on this machine. The values fill the declared remedy."""
         return cause.found(
             reason, datacenter=self.datacenter, node=self.node, service=service, values=values

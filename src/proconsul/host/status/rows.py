@@ -7,8 +7,10 @@ from typing import Self
 
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.federation.remedies import Clause
 from proconsul.host import texts
 from proconsul.host.status.observations import LocalMachine, Unobserved
+from proconsul.util.quoting import without_marks
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +29,9 @@ class StatusRow:
     @classmethod
     def unchecked(cls, subject: str, machine: LocalMachine, gap: Unobserved) -> Self:
         """Returns the row of a part that could not be observed, which counts as a problem."""
+        error = Clause(without_marks(gap.error))
         finding = machine.found(
-            causes.NOT_CHECKED, "not checked", error=gap.error, unit=texts.AGENT_UNIT
+            causes.NOT_CHECKED, "not checked", error=error, unit=texts.AGENT_UNIT
         )
         return cls.of(subject, finding)
 

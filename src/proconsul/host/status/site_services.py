@@ -14,6 +14,7 @@ from proconsul.host.status.observations import MachineObservations, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
+from proconsul.util.quoting import quoted_name
 
 
 def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
@@ -31,7 +32,9 @@ def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             go_lower(row.name) in upstreams and finding.cause is not services.FAILED_OVER
         )
         if not (is_here and (row.node == machine.node or is_called_here)):
-            subject = f"Service {row.name} in {row.datacenter}" if row.name else "A service"
+            subject = (
+                f"Service {quoted_name(row.name)} in {row.datacenter}" if row.name else "A service"
+            )
             yield StatusRow(
                 subject, row.reason, finding, is_tolerated=not finding.severity.is_fault
             )

@@ -135,7 +135,7 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
     if isinstance(proxies, Unobserved):
         finding = _cut_off(proxies.error, here, [there])
         if is_error(proxies.error, NoPathToDatacenterError):
-            check = investigate(f"check that {there} is the name of a datacenter")
+            check = investigate("check that {there} is the name of a datacenter", there=there)
             return replace(finding, remedy=check + finding.remedy)
         return finding
     if target.peer:

@@ -16,6 +16,7 @@ from typing import Any
 from msgspec import convert
 
 from proconsul.client import calls, models
+from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
@@ -114,7 +115,8 @@ class InboundListener:
         if any(self._is_guarded.values()):
             raise StreamError("an Envoy extension has to check it: use `connect envoy` instead")
         if not self._allows(source):
-            raise StreamError(f"it is denied; see `intention check {source} {self._service}`")
+            sides = " ".join(map(command_word, (source, self._service)))
+            raise StreamError(f"it is denied; see `intention check {sides}`")
         task = asyncio.current_task()
         assert task is not None
         self._sources[task] = source

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls
+from proconsul.domain.federation.remedies import command_word
 from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
@@ -77,7 +78,7 @@ class SingleCall:
             if error.status == 403:
                 message += (
                     f"\nThe token needs service:write on {self._source}. Create one with"
-                    f" `proconsul acl token create -service-identity {self._source}`."
+                    f" `proconsul acl token create -service-identity {command_word(self._source)}`."
                 )
             raise CommandError(message) from None
         with error_prefix("Cannot get the roots of the mesh"):
@@ -161,7 +162,8 @@ class SingleCall:
             if not (await self._agent.execute(check)).allowed:
                 return (
                     "no intention allows the call."
-                    f" Allow it with `proconsul intention create {source} {route.service}`."
+                    f" Allow it with `proconsul intention create "
+                    f"{command_word(source)} {command_word(route.service)}`."
                 )
         return None
 

@@ -9,8 +9,10 @@ from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import (
     NO_HELP,
+    Clause,
     Remedy,
     allow_tcp,
+    fill_note,
     investigate,
     provided,
 )
@@ -19,6 +21,7 @@ from proconsul.domain.peering.types import DELETING, TERMINATED
 from proconsul.peering.status.facts import Connection, LocalSide
 from proconsul.peering.status.report import listed, quoted
 from proconsul.peering.tracker import StreamFailure, StreamFault
+from proconsul.util.quoting import quoted_name
 
 UNTRUSTED_ATTEMPTS_MIN = 5
 """A starting server of Consul shows the certificate from its files for some seconds."""
@@ -163,24 +166,30 @@ def _of_acceptor(
         remedy = causes.NO_ADDRESS.remedy_for(datacenter=local.datacenter)
         reason = "no server has a port for peers, so only external addresses of a token can work"
         return causes.NO_ADDRESS.found(reason, remedy=remedy + provided(NO_HELP, renew))
-    lost = f"the peer has lost the peering, or dials none of {listed(local.addresses)}"
+    addresses = {"addresses": Clause(_own_addresses(local))}
+    lost = fill_note("the peer has lost the peering, or dials none of {addresses}", addresses)
     return causes.NOT_DIALED.found(
         "the peer does not connect, and only the peer knows why",
         remedy=remedies.ask_peer(peer) + _open_our_port(local) + provided(lost, renew),
     )
 
 
+def _own_addresses(local: LocalSide) -> str:
+    return listed([quoted_name(address) for address in local.addresses])
+
+
 def _open_our_port(local: LocalSide) -> Remedy:
     """The dialer cannot tell a firewall behind our gateways from one in front of them."""
     here = local.datacenter
     if local.through_gateways:
-        remedy = allow_tcp(here, "the peer", listed(local.addresses)) + allow_tcp(
+        remedy = allow_tcp(here, "the peer", _own_addresses(local)) + allow_tcp(
             here, f"the mesh gateways of {here}", "port 8503 (ports.grpc_tls) of its servers"
         )
     else:
         remedy = investigate(
-            f"let it reach port 8503 (ports.grpc_tls) of the servers of {here}, or repeat"
-            " `peering generate-token` and `peering establish` with -through-gateways"
+            "let it reach port 8503 (ports.grpc_tls) of the servers of {here}, or repeat"
+            " `peering generate-token` and `peering establish` with -through-gateways",
+            here=here,
         )
     return provided("the peer cannot connect", remedy)
 

@@ -570,9 +570,9 @@ async def test_denied_by_acl(authority: TestAuthority) -> None:
     ("has_token", "reads", "publishes", "reason", "remedy"),
     [
         (False, "Permission denied", "", "no replication token is set", "set acl.tokens.repl"),
-        (True, "Permission denied", "", 'lacks `operator = "read"`', "add that permission in dc2"),
+        (True, "Permission denied", "", 'lacks operator = "read"', "add that permission in dc2"),
         (True, "ACL not found", "", "dc2 does not know the replication", "correct acl.tokens.repl"),
-        (True, "", "Permission denied", 'lacks `operator = "write"`', "add that permission in dc2"),
+        (True, "", "Permission denied", 'lacks operator = "write"', "add that permission in dc2"),
         (True, "No cluster leader", "", "", ""),
     ],
 )
