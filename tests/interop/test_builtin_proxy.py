@@ -263,7 +263,7 @@ def test_flags_alone_connect_two_datacenters(tmp_path: Path) -> None:
         ("-service=a -listen=:1", "-service-addr must be specified"),
         ("-service=a -register", "-register may only be specified"),
         ("-upstream=db", "should be name:addr"),
-        ("-upstream=db.node:1", "Upstream type must be"),
+        ("-upstream=.service:1", "should be name:addr"),
         ("-upstream=db:70000", "a port from 1 to 65535"),
     ],
 )

@@ -21,10 +21,10 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.mesh.intentions.entries import intentions_of
 from proconsul.domain.mesh.intentions.types import IndexedIntentionMatches
-from proconsul.federation.transport.routes import is_refused
 from proconsul.mesh.envoy.link_checks import FAILING_INTERVAL_S
 from proconsul.mesh.envoy.names import source_hint
 from proconsul.mesh.proxycfg.host import HostMonitor
+from proconsul.net.gateway_probes import is_refused
 from proconsul.rpc import methods
 from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import HOST, Callers, allow, entry

@@ -116,6 +116,7 @@ _FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.ACL_GET: _each("acl", "legacy"),
     methods.ACL_LIST: _ALL,
     methods.CONNECT_CA_ANCHORS: _ALL,
+    methods.CONNECT_CA_LEAF_HOLDERS: _ALL,
     methods.CONNECT_CA_ROOTS: _ALL,
     methods.DISCOVERY_CHAIN_GET: [{"name": "web"}, {"name": "web", "evaluate_in_partition": ""}],
     methods.CONFIG_ENTRY_GET: _each("kind", "service-defaults", "service-intentions", name="web"),

@@ -17,6 +17,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import AclNotFoundError, UnknownMethodError
 from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import RoundTrips
+from proconsul.domain.mesh.ca.leaf_holders import LeafHolderAddresses
 from proconsul.domain.mesh.ca.types import IndexedCARoots, IssuedCert
 from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryResponse,
@@ -87,6 +88,7 @@ class Servers:
         self.set(methods.PEERING_TRUST_BUNDLE, IndexedTrustBundle())
         self.set(methods.PEERING_TRUST_BUNDLES, IndexedTrustBundles())
         self.set(methods.INTERNAL_EXPORTED_SERVICES, IndexedExportedServices())
+        self.set(methods.CONNECT_CA_LEAF_HOLDERS, LeafHolderAddresses())
         self.set(methods.INTERNAL_ROUND_TRIPS, RoundTrips())
         self.set(methods.INTERNAL_LINKS, LinkReport())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())

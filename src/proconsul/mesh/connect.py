@@ -52,11 +52,20 @@ class AgentConnect:
         self._default_policy = default_intention_policy
 
     async def leaf(
-        self, service: str, datacenter: str, token: str, min_index: int, wait_s: float
+        self,
+        service: str,
+        datacenter: str,
+        token: str,
+        min_index: int,
+        wait_s: float,
+        *,
+        renew: bool = False,
     ) -> CachedLeaf:
         """A leaf certificate with its key. The token needs `service:write`. Raises like `LeafManager.get`."""
         request = LeafRequest(datacenter, service=service, token=token)
         await self._require_write(request)
+        if renew:
+            await self.leaves.renew(request)
         found = await self.leaves.get(request, min_index, wait_s)
         if min_index:  # it may have waited for minutes
             await self._require_write(request)

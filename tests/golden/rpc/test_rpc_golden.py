@@ -33,6 +33,7 @@ ELSEWHERE = {
     "Federation.ServiceNames",
     "Status.Clock",
     "ConnectCA.Anchors",
+    "ConnectCA.LeafHolders",
     "Branch.AnonymousToken",
     "Branch.TokenList",
     "Branch.Tokens",

@@ -14,6 +14,7 @@ from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -22,6 +23,7 @@ from proconsul.client.models import AgentService
 from proconsul.client.settings import read_settings
 from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
 from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.mesh.builtin_proxy.admission import AdmissionWait
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.builtin_proxy.single_call import SingleCall
@@ -360,3 +362,48 @@ def test_wrong_arguments_are_named(
 ) -> None:
     assert main(["connect", "dial", *arguments.split()]) == 1
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["db", "db.shop2", "db.SHOP2", "a.b.shop2", "db.", ".shop2"])
+def test_a_proxy_calls_what_dial_calls_and_uses_roots_token(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = []
+
+    async def dial(_call: SingleCall, callee: CalledService, _timeout_s: float) -> None:
+        await asyncio.sleep(0)
+        seen.append((callee.name, callee.datacenter, callee.is_pinned, "root's"))
+
+    async def serve(config: Any, settings: Any, **_: Any) -> None:
+        await asyncio.sleep(0)
+        [row] = config.upstreams
+        seen.append((row.name, row.datacenter, row.is_pinned, settings.token))
+
+    monkeypatch.setattr(SingleCall, "run", dial)
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.process.run", serve)
+    monkeypatch.setattr("proconsul.telemetry.logs.setup", lambda _: None)
+    monkeypatch.setattr(
+        "proconsul.cli.tokens.with_root_token", lambda settings: settings._replace(token="root's")
+    )
+    status = main(["connect", "dial", "-service", "admin", name])
+    assert main(["connect", "proxy", "-service", "admin", "-upstream", f"{name}:5432"]) == status
+    assert seen == seen[:1] * 2
+    assert bool(seen) == (name.strip(".") == name)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("refusals", [0, 3, 30, 1000])
+async def test_a_refused_caller_waits_and_requests_at_most_one_new_leaf(
+    refusals: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probe = AsyncMock(side_effect=[*[True] * refusals, False])
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.admission.is_refused", probe)
+    renew = AsyncMock()
+    admission = AdmissionWait(renew)
+    if refusals < 1000:
+        assert await admission.wait(("10.0.0.1", 8443)) == bool(refusals)
+    else:
+        for gateway in "10.0.0.1", "10.0.0.2":
+            with pytest.raises(StreamError, match="federation_source_cidrs"):
+                await admission.wait((gateway, 8443))
+    assert renew.await_count == (refusals >= 30)

@@ -48,13 +48,10 @@ def run(parsed: Parsed) -> None:
         raise UsageError("Standard input and output must be open. Use /dev/null for none")
     if parsed["timeout"] <= 0:
         raise UsageError("-timeout must be positive")
-    name = parsed.args[0]
-    datacenter = parsed["datacenter"]
-    if "." in name and not datacenter:
-        name, _, datacenter = name.rpartition(".")
-    if not name or parsed.args[0].endswith("."):
-        raise UsageError(f'"{parsed.args[0]}" is neither SERVICE nor SERVICE.DATACENTER')
-    callee = CalledService(name, datacenter.lower(), is_pinned=bool(datacenter))
+    try:
+        callee = CalledService.parse(parsed.args[0], parsed["datacenter"])
+    except ValueError as error:
+        raise UsageError(str(error)) from None
     logging.getLogger("proconsul").addHandler(logging.NullHandler())
     call = SingleCall(parsed["service"], connect(parsed).settings, _STANDARD_FILES)
     asyncio.run(call.run(callee, parsed["timeout"]))

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import replace
 
 import uvloop
 
-from proconsul.cli.command import API_FLAGS, Command, out
-from proconsul.cli.connection import settings_from
+from proconsul.cli.command import API_FLAGS, Command, connect, out
 from proconsul.cli.mesh.proxy_flags import proxy_flags
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, ConnectionSettings
@@ -28,6 +28,7 @@ from proconsul.mesh.builtin_proxy.config import (
     check_startable,
     from_registration,
 )
+from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.proxy_lookup import registration, sidecar_id
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
@@ -39,7 +40,8 @@ HELP = """
   stops it. It passes TCP with mutual TLS and enforces intentions. Its upstreams
   follow resolvers and mesh gateways. Routers, splitters, exposed paths and calls
   from a branch need `connect envoy`.
-  The token needs service:write for the service that the proxy represents.
+  The token needs service:write for the service that the proxy represents. Root
+  needs none on a machine with the management token, except with -register.
 
   Runs the sidecar that is registered for the service "web":
 
@@ -48,6 +50,10 @@ HELP = """
   Makes "db" available at the local port 8181, and calls it as "web":
 
     $ proconsul connect proxy -service web -upstream db:8181
+
+  Does the same for "db" in the datacenter shop2. Its calls do not fail over:
+
+    $ proconsul connect proxy -service web -upstream db.shop2:5432
 
   Accepts calls for "db" at port 8443, and passes them to port 5432:
 
@@ -63,8 +69,8 @@ def command() -> Command:
         string_flag("service", "Name of the service that the proxy represents."),
         Flag(
             "upstream",
-            "A service to call, as name:[host:]port, or name.query:[host:]port for a prepared"
-            " query. May be given several times. -datacenter says where it is.",
+            "A service to call, as name[.datacenter]:[host:]port, or name.query:[host:]port for a"
+            " prepared query. May be given several times. With -datacenter, a name may have dots.",
             _parse_upstream,
             (),
             many=True,
@@ -89,7 +95,8 @@ def _run(flags: Parsed) -> int:
         raise UsageError(f"Invalid log level: {flags['log-level']}. Use DEBUG, INFO, WARN or ERR")
     if flags["register"] and not (flags["service"] and flags["listen"]):
         raise UsageError("-register may only be specified with -service and -listen")
-    settings = settings_from(flags)
+    # The agent would store the token of a registration.
+    settings = connect(flags, as_root=not flags["register"]).settings
     is_registered = flags["proxy-id"] or flags["sidecar-for"]
     config = _from_agent(flags, settings) if is_registered else _from_flags(flags)
     definition = None
@@ -127,7 +134,18 @@ def _from_flags(flags: Parsed) -> ProxyConfig:
         (host, port) = flags["listen"]
         (local_host, local_port) = flags["service-addr"]
         public = Public((host or ANY_ADDRESS, port), (local_host or LOOPBACK, local_port))
-    return ProxyConfig(flags["service"], public, tuple(flags["upstream"]))
+    upstreams = (_with_datacenter(row, flags["datacenter"]) for row in flags["upstream"])
+    return ProxyConfig(flags["service"], public, tuple(upstreams))
+
+
+def _with_datacenter(upstream: UpstreamListener, datacenter: str) -> UpstreamListener:
+    """Reads the name as `connect dial` does. As in Consul, the flag `datacenter` allows failover."""
+    try:
+        callee = CalledService.parse(upstream.name, datacenter)
+    except ValueError as error:
+        raise UsageError(f"Invalid -upstream: {error}") from None
+    is_pinned = callee.is_pinned and not datacenter
+    return replace(upstream, name=callee.name, datacenter=callee.datacenter, is_pinned=is_pinned)
 
 
 def _parse_address(text: str) -> Address:
@@ -141,15 +159,16 @@ def _parse_address(text: str) -> Address:
 def _parse_upstream(text: str) -> UpstreamListener:
     """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
     target, colon, address = text.partition(":")
-    name, _, kind = target.partition(".")
+    is_query = target.endswith(".query")
+    name = target.removesuffix(".query" if is_query else ".service")
     if not colon or not name:
         raise ValueError(f'Upstream value should be name:addr in "{text}"')
-    if kind not in ("", "service", "query"):
-        raise ValueError(f"Upstream type must be blank, 'service', or 'query'. Got: \"{kind}\"")
     host, port = _parse_address(address)
-    return UpstreamListener(
-        (host or LOOPBACK, port), name, PREPARED_QUERY if kind == "query" else SERVICE
-    )
+    return UpstreamListener((host or LOOPBACK, port), name, PREPARED_QUERY if is_query else SERVICE)
+
+
+def _label(upstream: UpstreamListener) -> str:
+    return f"{upstream.name}.{upstream.datacenter}" if upstream.is_pinned else upstream.name
 
 
 def _announce(config: ProxyConfig) -> None:
@@ -158,7 +177,7 @@ def _announce(config: ProxyConfig) -> None:
     rows = [
         ("Configuration mode", "Agent API" if config.proxy_id else "Flags"),
         ("Proxy ID", config.proxy_id) if config.proxy_id else ("Service", config.service),
-        *(("Upstream", f"{up.name} => {host_port(up.bind)}") for up in config.upstreams),
+        *(("Upstream", f"{_label(up)} => {host_port(up.bind)}") for up in config.upstreams),
         ("Public listener", route or "Disabled"),
     ]
     out("==> Consul Connect proxy starting...")

@@ -657,7 +657,7 @@ class AgentOperations(ApiGroup[ClientT]):
 
     @operation
     def leaf_certificate(
-        self, service: str, *, dc: str | None = None, cached: bool = False
+        self, service: str, *, renew: bool = False, dc: str | None = None, cached: bool = False
     ) -> ApiCall[models.IssuedCert]:
         """Returns a certificate for a service.
 
@@ -665,11 +665,14 @@ class AgentOperations(ApiGroup[ClientT]):
         query returns when the agent has renewed it.
 
         Permissions: service:write on the service.
+
+        Args:
+            renew: Replaces the agent's cached certificate first
         """
         return ApiCall(
             "GET",
             f"/v1/agent/connect/ca/leaf/{service}",
-            query={"dc": dc or None, "cached": flag(cached)},
+            query={"renew": renew or None, "dc": dc or None, "cached": flag(cached)},
             returns="IssuedCert",
             can_block=True,
         )

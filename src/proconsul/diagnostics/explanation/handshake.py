@@ -11,9 +11,9 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from proconsul.domain.federation.gateway_banner import GatewayAdmission
-from proconsul.federation.transport.routes import is_refused
 from proconsul.net import trust
 from proconsul.net.buffer import StreamError
+from proconsul.net.gateway_probes import is_refused
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_errors import (

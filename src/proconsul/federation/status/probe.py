@@ -33,7 +33,8 @@ from proconsul.federation.status.reports import Peer
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewaySource
-from proconsul.federation.transport.routes import is_refused, read_banner, trace_route
+from proconsul.federation.transport.routes import trace_route
+from proconsul.net.gateway_probes import is_refused, read_banner
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

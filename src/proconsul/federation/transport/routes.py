@@ -12,19 +12,16 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from proconsul.domain.federation.gateway_banner import (
-    ADMITTED,
     BANNER_NODE,
     BANNER_PREFIX,
     ONWARD_PROTOCOL,
     RELAY_PREFIX,
     ROUTE_NODE,
-    GatewayAdmission,
-    client_hello,
 )
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.locator import GatewayLocator, GatewaySource
-from proconsul.net import tcp
+from proconsul.net.gateway_probes import read_banner
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.util.address import Address
@@ -41,28 +38,6 @@ TIMEOUT_S = 3.0
 BYPASS_ENDS_PER_S = 1 / 30
 """A busy primary also causes bypasses. Ending one needs new handshakes, which would cause the next."""
 BYPASS_ENDS_BURST = 3
-
-
-async def read_banner(gateway: Address, name: str, deadline: float, protocol: str = "") -> str:
-    """Returns a gateway's own response to a server name. Raises `ProconsulError`, `OSError`, `ValueError`."""
-    async with asyncio.timeout_at(deadline):
-        stream = await tcp.connect(gateway, deadline)
-        try:
-            await stream.write(client_hello(name, protocol=protocol))
-            return bytes(await stream.read()).decode()
-        finally:
-            stream.abort()
-
-
-async def is_refused(gateway: Address, role: GatewayAdmission, deadline: float) -> bool:
-    """Returns True if a gateway works, but does not let this machine's address call other datacenters."""
-
-    async def admits(name: GatewayAdmission) -> bool:
-        with suppress(ProconsulError, OSError, ValueError):
-            return ADMITTED in await read_banner(gateway, name, deadline)
-        return False
-
-    return not await admits(role) and await admits(GatewayAdmission.ANYBODY)
 
 
 async def next_hop(

@@ -65,8 +65,9 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     if req.rest.encode(errors="ignore").decode() != req.rest:
         raise bad_request("A certificate needs a service name that is valid UTF-8")
     options = query_options(req, api.config)
+    renew = req.has("renew") and req.first("renew") != "false"
     found = await api.agent.connect.leaf(
-        req.rest, options["datacenter"], options.get("token", ""), *_waiting(options)
+        req.rest, options["datacenter"], options.get("token", ""), *_waiting(options), renew=renew
     )
     cert = found.cert
     head = _cached(hit=found.hit, age_s=found.age_s)

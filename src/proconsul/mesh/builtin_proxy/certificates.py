@@ -23,6 +23,7 @@ class Certificates:
         self.ready = asyncio.Event()
         self.trust_domain = ""
         self.trust_domains = frozenset[str]()
+        self.service = ""
         self.datacenter = ""
         self.accepting = _restricted(trust.server_context([], verify=True))
         self._calling: dict[str, ssl.SSLContext] = {}
@@ -54,6 +55,7 @@ class Certificates:
         if leaf != self._leaf:
             log.info("new certificate: uri=%s until=%s", leaf.service_uri, leaf.valid_before)
         self._leaf = leaf
+        self.service = leaf.service
         identity = spiffe.parse(leaf.service_uri)
         if isinstance(identity, spiffe.SpiffeServiceId):
             self.datacenter = identity.datacenter

@@ -46,6 +46,8 @@ class UpstreamListener:
     datacenter: str = ""
     connect_timeout_s: float = CONNECT_TIMEOUT_S
     gateway_mode: str = ""
+    is_pinned: bool = False
+    """If True, calls do not fail over from `datacenter`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from proconsul.client import ApiError
+from proconsul.client import ApiError, calls
+from proconsul.mesh.builtin_proxy.admission import AdmissionWait
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
 from proconsul.mesh.builtin_proxy.routes import AgentRequests, CalledService, DialRoute, RouteLookup
 from proconsul.mesh.envoy.names import is_valid_sni, service_sni
@@ -55,6 +56,11 @@ class MeshDialer:
         self._certificates = certificates
         self._routes = RouteLookup(agent, certificates)
         self._last: dict[str, Any] = {}
+        self._admission = AdmissionWait(
+            lambda: agent.execute(calls.agent.leaf_certificate(certificates.service, renew=True))
+        )
+        self._probed: set[Address] = set()
+        """Our own gateways that have not refused this machine when they were first asked."""
 
     async def connect(self) -> tuple[PushStream, DialRoute]:
         """Returns the first connection that succeeds. Raises `CommandError` if none does."""
@@ -92,13 +98,27 @@ class MeshDialer:
         reason = "it has no healthy instance that the token may read"
         for address in random.sample(route.addresses, min(len(route.addresses), ATTEMPTS_MAX)):
             try:
+                if route.gateways_of == self._certificates.datacenter:
+                    return await self._dial_own_gateway(route, address)
                 return await self._dial(route, address)
             except StreamError as error:
-                hop = "mesh gateway" if route.is_through_gateways else "instance"
+                hop = "mesh gateway" if route.gateways_of else "instance"
                 what = "the connection was closed" if isinstance(error, TlsEofError) else error
                 reason = f"{what} (dialled the {hop} at {host_port(address)})"
                 log.info("failed to dial %s in %s: %s", route.service, route.datacenter, reason)
         raise DialError(reason, route)
+
+    async def _dial_own_gateway(self, route: DialRoute, address: Address) -> PushStream:
+        """A refusal looks like any closed connection, so we ask at first, and after each failure."""
+        if address not in self._probed:
+            await self._admission.wait(address)
+            self._probed.add(address)
+        try:
+            return await self._dial(route, address)
+        except StreamError:
+            if not await self._admission.wait(address):
+                raise
+        return await self._dial(route, address)
 
     async def _dial(self, route: DialRoute, address: Address) -> PushStream:
         """Raises `StreamError`, also if another service, datacenter or mesh answers."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol, Self, TypeVar
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceEntry
@@ -44,6 +44,19 @@ class CalledService(NamedTuple):
     is_pinned: bool = False
     """If True, calls do not fail over, and do not wait for the catalog of another datacenter."""
 
+    @classmethod
+    def parse(cls, text: str, datacenter: str = "") -> Self:
+        """Parses SERVICE[.DATACENTER]. With a `datacenter`, all of the text is the service's name.
+
+        A call to a named datacenter is pinned. Raises ValueError.
+        """
+        name = text
+        if "." in text and not datacenter:
+            name, _, datacenter = text.rpartition(".")
+        if not name or text.endswith("."):
+            raise ValueError(f'"{text}" is neither SERVICE nor SERVICE.DATACENTER')
+        return cls(name, datacenter.lower(), is_pinned=bool(datacenter))
+
 
 class DialRoute(NamedTuple):
     """A service in one datacenter, and the addresses that lead to it."""
@@ -52,7 +65,8 @@ class DialRoute(NamedTuple):
     datacenter: str
     addresses: tuple[Address, ...]
     subset: str = ""
-    is_through_gateways: bool = False
+    gateways_of: str = ""
+    """The datacenter whose mesh gateways have these addresses. It is empty for instances."""
 
 
 class RouteLookup:
@@ -90,13 +104,13 @@ class RouteLookup:
     async def to_target(self, target: DiscoveryTarget, *, is_pinned: bool) -> DialRoute:
         """Returns a route that has no addresses if no instance is healthy. Raises `CommandError`."""
         route = DialRoute(target.service.lower(), target.datacenter, (), target.service_subset)
-        gateways = await self._gateways_to(target.datacenter, target.mesh_gateway.mode)
-        if not gateways:
+        through_gateways = await self._through_gateways(route, target.mesh_gateway.mode)
+        if not through_gateways:
             healthy = await self._agent.execute(_instances(target, passing=True))
             return route._replace(addresses=_addresses(healthy))
         if not is_pinned and await self._is_known_to_be_critical(target):
             return route
-        return route._replace(addresses=gateways, is_through_gateways=True)
+        return through_gateways
 
     async def of_query(self, callee: CalledService) -> DialRoute:
         """Returns the route to the result of a prepared query. Raises `CommandError`."""
@@ -108,11 +122,9 @@ class RouteLookup:
         if self._certificates.is_other_branch(callee.datacenter):
             datacenter = callee.datacenter  # A branch's own query may lead only to that branch.
         route = DialRoute(result.service.lower(), datacenter, _addresses(result.nodes))
-        if route.addresses and (
-            gateways := await self._gateways_to(datacenter, callee.gateway_mode)
-        ):
-            return route._replace(addresses=gateways, is_through_gateways=True)
-        return route
+        if not route.addresses:
+            return route
+        return await self._through_gateways(route, callee.gateway_mode) or route
 
     async def _is_known_to_be_critical(self, target: DiscoveryTarget) -> bool:
         """Another datacenter may hide all its instances from a local token, so only listed ones count."""
@@ -123,24 +135,27 @@ class RouteLookup:
             return False
         return bool(entries) and all(map(is_critical, entries))
 
-    async def _gateways_to(self, datacenter: str, mode: str) -> tuple[Address, ...]:
-        """Returns the gateways to dial, or () to dial the instances. Raises `CommandError`.
+    async def _through_gateways(self, route: DialRoute, mode: str) -> DialRoute | None:
+        """Returns the route with the gateways to dial, or None to dial the instances. Raises `CommandError`.
 
         Our own gateways come first, since only they know relays and tunnels. Without a mode, calls take
         them if the servers do. A branch chooses its addresses, so those are never dialled.
         """
         here = self._certificates.datacenter
+        datacenter = route.datacenter
         if self._certificates.is_other_branch(datacenter):
             mode = "local"
         if datacenter == here or mode == "none":
-            return ()
+            return None
         own = await self._gateways_in(here)
+        if usable := [row for row in own if mode or row.service.meta.get(_FEDERATES) == "1"]:
+            return route._replace(addresses=_addresses(usable), gateways_of=here)
         if not mode:
-            return _addresses([row for row in own if row.service.meta.get(_FEDERATES) == "1"])
-        if own:
-            return _addresses(own)
+            return None
         if mode == "remote" and (remote := await self._gateways_in(datacenter)):
-            return tuple(map(_wan_address, remote))
+            return route._replace(
+                addresses=tuple(map(_wan_address, remote)), gateways_of=datacenter
+            )
         lack = f"Neither {here} nor {datacenter} has a" if mode == "remote" else f"{here} has no"
         raise CommandError(
             f"{lack} healthy mesh gateway that the token may read: see `proconsul status`"

@@ -25,6 +25,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.branch import run_outside_primary
 from proconsul.mesh.ca.early_pruning import prune_early_forever
 from proconsul.mesh.ca.handover import hand_over_forever
+from proconsul.mesh.ca.leaf_holders import list_addresses, note_holder, reap_holders_forever
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.recorded import record_roots_forever
@@ -125,7 +126,10 @@ class ConnectCa:
             of_servers = self._context.store.metadata.row(SERVER_TOKEN).value
             shown = request.token.encode(errors="replace")
             require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
-        return await self._signer.sign(request.csr, identity, markers)
+        leaf = await self._signer.sign(request.csr, identity, markers)
+        if isinstance(identity, SpiffeServiceId):
+            await note_holder(self._context, request, leaf)
+        return leaf
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
         self._enabled()
@@ -214,6 +218,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     by_sender = partial(attribute, context)
     endpoints = [
         Endpoint(methods.CONNECT_CA_ANCHORS, Cost.POINT, ca.anchors, needs_token=False),
+        Endpoint(methods.CONNECT_CA_LEAF_HOLDERS, Cost.ROWS, partial(list_addresses, context)),
         Endpoint(methods.CONNECT_CA_ROOTS, Cost.POINT, ca.roots, needs_token=False),
         Endpoint(methods.CONNECT_CA_CONFIGURATION_GET, Cost.POINT, ca.get_configuration),
         Endpoint(methods.CONNECT_CA_CONFIGURATION_SET, Cost.WRITE, ca.set_configuration),
@@ -249,6 +254,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     if context.config.agent_ca.enabled:
         routines["ca-record"] = partial(record_roots_forever, authority)
         routines["ca-early-pruning"] = partial(prune_early_forever, authority)
+        routines["ca-leaf-holders"] = partial(reap_holders_forever, context)
         routines["ca-revoked"] = partial(publish_revoked_forever, context)
     return Subsystem(
         endpoints,

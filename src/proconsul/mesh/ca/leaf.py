@@ -154,6 +154,10 @@ class LeafManager:
             cert = await self._newer(entry, cert, min_index, deadline)
         return CachedLeaf(cert, hit, clock() - entry.fetched_at)
 
+    async def renew(self, request: LeafRequest) -> None:
+        """Replaces the leaf now, also for those who watch it. After a `ProconsulError`, the old one stays."""
+        await self._fetch_shared(self._entry(request, asyncio.get_running_loop().time()))
+
     async def _newer(
         self, entry: _Entry, cert: IssuedCert, min_index: int, deadline: float
     ) -> IssuedCert:

@@ -6,11 +6,13 @@ address with its own. `address_rules` has the rules for single rows of the catal
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from enum import IntEnum, auto
 from ipaddress import ip_network
 
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.proxycfg import address_rules as rules
@@ -26,6 +28,7 @@ from proconsul.util.steps import Steps
 
 GRACE_S = 300.0
 """A proxy or server is deregistered before it stops, and may go on calling for this long."""
+UNKNOWN_METHOD_S = 30.0
 
 
 class _UnionSlot(IntEnum):
@@ -76,12 +79,17 @@ def own_sources(
 def federation_sources(
     gateway: catalog.NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[Sources]:
-    """Returns the callers of the routes to other datacenters: our own, and the configured networks."""
-    configured = configured_networks(gateway, rules.FEDERATION_SOURCES, inputs)
+    """Returns the callers of the routes to other datacenters.
+
+    These are our proxies and servers, the machines that hold a leaf, and the configured networks.
+    """
+    configured = configured_networks(gateway, rules.FEDERATION_SOURCES, inputs) or frozenset()
     found = yield from own_sources(gateway, agent, inputs)
-    if configured is None:
+    # They do not linger, because the servers remove them only when their leaves cannot be used any more.
+    holders = inputs.get_section("the holders of leaves", _leaf_holders) or frozenset()
+    if not (configured or holders):
         return found
-    return Sources(configured | found.of_services, configured | found.of_servers)
+    return Sources(configured | holders | found.of_services, configured | found.of_servers)
 
 
 def configured_networks(
@@ -133,6 +141,17 @@ def _of_shard(shard: Shard) -> Steps[ProxyAddresses]:
 async def _machines(query: ProxyQuery) -> frozenset[str]:
     response = await query.next(methods.CATALOG_LIST_NODES, DCSpecificRequest())
     return rules.of_machines(response.nodes or ())
+
+
+async def _leaf_holders(query: ProxyQuery) -> frozenset[str]:
+    """Returns the addresses of the machines that call without a registered proxy."""
+    query.make_optional()
+    try:
+        response = await query.next(methods.CONNECT_CA_LEAF_HOLDERS, DCSpecificRequest())
+    except UnknownMethodError:  # The server is Consul's, or older.
+        await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
+        return query.value or frozenset()
+    return rules.sources_of(response.addresses)
 
 
 async def _calling_gateways(query: ProxyQuery, kind: str) -> ProxyAddresses:

@@ -17,6 +17,7 @@ from proconsul.domain.mesh import traffic
 from proconsul.domain.mesh import virtual_ips as vip
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.leaf_holders import LeafHolderAddresses
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
@@ -68,6 +69,8 @@ CONNECT_CA_ANCHORS = Method("ConnectCA.Anchors", o.DCSpecificRequest, MeshAnchor
     capability=Capability.BRANCHES,
     branch=BranchAccess("Reads the mesh's trust anchors, and the names of revoked machines' services.",
     is_public=True))
+CONNECT_CA_LEAF_HOLDERS = Method("ConnectCA.LeafHolders", o.DCSpecificRequest, LeafHolderAddresses,
+    capability=Capability.MEMBERSHIP)
 CONNECT_CA_CONFIGURATION_GET = Method("ConnectCA.ConfigurationGet", o.DCSpecificRequest, ca.CAConfiguration)
 CONNECT_CA_CONFIGURATION_SET = write("ConnectCA.ConfigurationSet", ca.CARequest, None, owner=Owner.PRIMARY)
 CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner=Owner.DATACENTER,

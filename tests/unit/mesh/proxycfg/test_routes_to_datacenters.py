@@ -16,10 +16,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import Banner
+from proconsul.domain.mesh.ca.leaf_holders import LeafHolderAddresses
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.mesh.proxycfg.own_addresses import GRACE_S
 from proconsul.net import netlink
+from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from tests.support.imports_support import EXPOSING, GATEWAY, Importer, bundle, decoded, sources
 from tests.support.proxy_support import ENVIRONMENT, Agent, sidecar_row
@@ -46,6 +48,10 @@ class Site(Importer):
 
     def change_gateway(self, **fields: object) -> None:
         self._agent.state.add_service(replace(GATEWAY, meta=EXPOSING, **fields), "")
+
+    def hold_leaves(self, *addresses: str) -> None:
+        response = LeafHolderAddresses(addresses=addresses)
+        self._agent.servers.set(methods.CONNECT_CA_LEAF_HOLDERS, response)
 
     async def resources(self) -> ResourceSet:
         await asyncio.sleep(5)
@@ -162,3 +168,14 @@ async def test_a_bridge_with_the_wan_address_has_strangers(site: Site) -> None:
     found = await site.resources()
     assert reached(found, ENVIRONMENT.address)
     assert not reached(found, "172.17.0.2")
+
+
+async def test_a_holder_of_a_leaf_reaches_services_and_changes_no_listener(site: Site) -> None:
+    holder = "10.0.0.77"
+    before = await site.resources()
+    site.hold_leaves(holder)
+    during = await site.resources()
+    assert reached(during, holder) == reached(during, PROXY) != set()
+    assert during.of_type(LISTENER) == before.of_type(LISTENER)
+    site.hold_leaves()
+    assert not reached(await site.resources(), holder)

@@ -111,6 +111,7 @@ OPERATIONS = (
         ),
         needs=["service:write on the service"],
         supports=Supports.DC | Supports.BLOCKING | Supports.CACHED,
+        parameters=[QueryParameter("renew", bool, "Replaces the agent's cached certificate first")],
         returns=IssuedCert,
     ),
     ApiOperation(
