@@ -62,6 +62,7 @@ class Mesh:
         self.application: Callable[[PushStream], Awaitable[None]] = greet
         self.server = TcpServer(self._serve, name="ssh")
         self.port = 0
+        self.warnings: list[str] = []
         self.selected_hints: list[str | None] = []
         own = FEDERATION.leaf("admin")
         branches = {name: SIGNERS[name].pem for name in ("shop1", "shop2")} | {"shop3": ""}
@@ -112,7 +113,7 @@ class Mesh:
         """Returns the output, or the error."""
         files = os.open(input_path, os.O_RDONLY), os.open(self.output, _NEW_FILE)
         try:
-            await SingleCall("admin", read_settings(), files).run(callee, 5)
+            await SingleCall("admin", read_settings(), files, self.warnings.append).run(callee, 5)
         except CommandError as error:
             return str(error)
         finally:
@@ -407,3 +408,47 @@ async def test_a_refused_caller_waits_and_requests_at_most_one_new_leaf(
             with pytest.raises(StreamError, match="federation_source_cidrs"):
                 await admission.wait((gateway, 8443))
     assert renew.await_count == (refusals >= 30)
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http", "grpc"])
+async def test_a_caller_without_http_is_told_that_the_sidecar_takes_only_http(
+    mesh: Mesh, tmp_path: Path, protocol: str
+) -> None:
+    async def respond(stream: PushStream) -> None:
+        while await stream.read():
+            pass
+        await stream.write(response)
+
+    mesh.leads_to("shop1")
+    mesh.answers_as("shop1")
+    mesh.application = respond
+    mesh.respond("health/connect/ssh", [mesh.entry(Proxy={"Config": {"protocol": protocol}})])
+    openings = (
+        b"SSH-2.0-OpenSSH_9.2 Debian\r\n",
+        b"\0\0\0\x08\x04\xd2",
+        b"GET / HTTP/1.0\r\n",
+        b"",
+    )
+    for opening, response in product(openings, (b"HTTP/1.1 400 Bad Request\r\n", b"")):  # noqa: B007 - `respond` reads it
+        (tmp_path / "input").write_bytes(opening)
+        result = await mesh.call(input_path=str(tmp_path / "input"))
+        is_mismatch = protocol != "tcp" and opening in openings[:2]
+        assert (f"has the protocol {protocol}" in result) == is_mismatch
+        assert ("services add ssh -protocol tcp" in result) == is_mismatch
+
+
+async def test_a_caller_that_waits_for_a_greeting_is_warned_and_loses_no_data(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def greet_late(stream: PushStream) -> None:
+        while not mesh.warnings:  # noqa: ASYNC110 - a list has no event
+            await asyncio.sleep(0.01)
+        await greet(stream)
+
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.single_call.SILENCE_S", 0.01)
+    mesh.leads_to("shop1")
+    mesh.answers_as("shop1")
+    mesh.application = greet_late
+    mesh.respond("health/connect/ssh", [mesh.entry(Proxy={"Config": {"protocol": "http"}})])
+    assert await mesh.call() == "hello"
+    assert "has the protocol http" in mesh.warnings[0]

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import sys
 
-from proconsul.cli.command import CLIENT_FLAGS, DATACENTER_FLAG, command, connect
+from proconsul.cli.command import CLIENT_FLAGS, DATACENTER_FLAG, command, connect, err
 from proconsul.config.goflags import Parsed, duration_flag, string_flag
 from proconsul.mesh.builtin_proxy.dialer import CONNECT_TIMEOUT_S
 from proconsul.mesh.builtin_proxy.routes import CalledService
@@ -53,5 +53,5 @@ def run(parsed: Parsed) -> None:
     except ValueError as error:
         raise UsageError(str(error)) from None
     logging.getLogger("proconsul").addHandler(logging.NullHandler())
-    call = SingleCall(parsed["service"], connect(parsed).settings, _STANDARD_FILES)
+    call = SingleCall(parsed["service"], connect(parsed).settings, _STANDARD_FILES, err)
     asyncio.run(call.run(callee, parsed["timeout"]))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -15,16 +16,25 @@ from proconsul.domain.federation.remedies import command_word
 from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
+from proconsul.mesh.builtin_proxy.http_mismatch import (
+    CallerOpening,
+    describe_mismatch,
+    is_http_response,
+)
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_critical
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
+from proconsul.util.refusal import Refusal
 
 T = TypeVar("T")
 
 REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
+SILENCE_S = 3.0
+"""After this time without a response, a caller that does not speak HTTP may get a warning."""
 
 
 class _Agent:
@@ -41,7 +51,16 @@ class _Agent:
 class SingleCall:
     """A call of the service `source`, with the file descriptors of its input and output."""
 
-    def __init__(self, source: str, settings: ConnectionSettings, files: tuple[int, int]) -> None:
+    def __init__(
+        self,
+        source: str,
+        settings: ConnectionSettings,
+        files: tuple[int, int],
+        warn: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """`warn` gets a message about a call that goes on."""
+        self._warn = warn
+        self._opening = CallerOpening()
         self._source = source
         own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
         self._agent = _Agent(Client(own))
@@ -94,7 +113,7 @@ class SingleCall:
         async def send() -> Exception | None:
             """Returns its error, because the other direction may still deliver the reason."""
             try:
-                await stdio.send_input(self._input, stream)
+                await stdio.send_input(self._input, stream, self._opening.note)
             except StreamError as error:
                 return error
             except OSError as error:
@@ -118,12 +137,52 @@ class SingleCall:
     async def _first_bytes(self, stream: PushStream, route: DialRoute) -> bytes:
         """In TLS 1.3, a refusal arrives after our handshake has ended. Some proxies only close."""
         try:
-            data = await stream.read()
+            data = await self._read_or_warn(stream, route)
         except StreamError as error:
             raise await self._failure(route, str(error), has_answered=True) from None
         if not data and (cause := await self._cause(route, has_answered=True)):
             raise CommandError(f"Cannot reach {_name(route)}: {cause}")
+        is_suspect = self._opening.is_other_protocol and is_http_response(data)
+        if is_suspect and (mismatch := await self._mismatch(route, has_sent_http=True)):
+            raise CommandError(f"Cannot reach {_name(route)}: {mismatch.reason}")
         return data
+
+    async def _read_or_warn(self, stream: PushStream, route: DialRoute) -> bytes:
+        """A caller that waits for a greeting gets none through a sidecar that waits for a request."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SILENCE_S):
+                return await stream.read()
+
+        async def explain() -> None:
+            if not self._opening.is_http and (mismatch := await self._mismatch(route)):
+                self._warn(f"Warning: {_name(route)} is silent: {mismatch.reason}")
+
+        async with TaskScope("silence") as scope:
+            _ = scope.spawn("protocol", explain())
+            return await stream.read()
+
+    async def _mismatch(self, route: DialRoute, *, has_sent_http: bool = False) -> Refusal | None:
+        """Returns a diagnosis if the called sidecars take only HTTP.
+
+        Their own datacenter decides, because a branch may have chosen another protocol. Our entries count
+        only if it shows no instance, and the called side `has_sent_http`.
+        """
+        protocols = list[str]()
+        instances = calls.health.connect(
+            route.service, dc=route.datacenter, stale=True, merge_central_config=True
+        )
+        with suppress(ApiError, TimeoutError):
+            async with asyncio.timeout(DIAGNOSIS_S):
+                entries = await self._agent.execute(instances)
+            protocols += (Settings(row.service.proxy.config).text("protocol") for row in entries)
+        if has_sent_http and not protocols:
+            with suppress(ApiError):
+                ours = await self._agent.execute(
+                    calls.mesh.discovery_chain(route.service, stale=True)
+                )
+                protocols += [ours.chain.protocol] if ours.chain else []
+        protocol = next((name for name in map(str.lower, protocols) if name not in ("", "tcp")), "")
+        return Refusal(describe_mismatch(route.service, protocol)) if protocol else None
 
     async def _failure(
         self, route: DialRoute, seen: str, *, has_answered: bool = False
@@ -137,6 +196,9 @@ class SingleCall:
         """Returns a diagnosis from the intentions and the catalog. They may give none."""
         if has_answered and (denial := await self._denial(route)):
             return denial
+        is_suspect = has_answered and self._opening.is_other_protocol
+        if is_suspect and (mismatch := await self._mismatch(route)):
+            return mismatch.reason
         there = route.datacenter
         try:
             async with asyncio.timeout(DIAGNOSIS_S):

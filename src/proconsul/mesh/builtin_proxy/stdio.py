@@ -11,6 +11,7 @@ import os
 import select
 import socket
 import stat
+from collections.abc import Callable
 from contextlib import suppress
 
 from proconsul.net.stream import PushStream
@@ -20,10 +21,11 @@ CHUNK_BYTES = 256 * 1024
 FLUSH_POLL_S = 0.01
 
 
-async def send_input(descriptor: int, stream: PushStream) -> None:
-    """Sends the input, and closes our side of the stream. Raises `StreamError` and OSError."""
+async def send_input(descriptor: int, stream: PushStream, observe: Callable[[bytes], None]) -> None:
+    """Sends the input, which `observe` also gets, and closes our side. Raises `StreamError` and OSError."""
     reader = WorkerPool("input")
     while data := await reader.run(_read, descriptor):
+        observe(data)
         await stream.write(data)
     await stream.write_eof()
     while stream.write_buffer_size:  # noqa: ASYNC110 - transports have no event for this
