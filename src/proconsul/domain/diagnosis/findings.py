@@ -193,9 +193,10 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
 
     def _has_unquoted_name(self) -> bool:
         """True if a server of 0.3.0 has put a name's backticks into the remedy. Remove in 0.5.0."""
+        of_steps = (name for step in self.steps for name in (*step.nodes, *step.argv))
         return any(
             name in self.remedy or shlex.quote(name) in self.remedy
-            for name in (self.name, self.node)
+            for name in (self.name, self.node, *of_steps)
             if "`" in name
         )
 

@@ -108,10 +108,17 @@ def test_a_reason_has_no_code_span_and_no_second_line() -> None:
         assert reason.endswith("says 'proconsul leave' What to do: leave")
 
 
-def test_a_command_that_a_server_of_0_3_0_has_let_a_name_plant_is_dropped() -> None:
-    note = f"start or repair {PLANTED} on m1 in dc2"
-    sent = {"Name": PLANTED, "Remedy": note, "Steps": [{"Action": "investigate", "Note": note}]}
-    row = msgspec.convert(sent, FindingRow)
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Name": PLANTED, "Steps": [{"Action": "investigate", "Note": f"repair {PLANTED}"}]},
+        {"Steps": [{"Action": "set-proxy-token", "Argv": [PLANTED]}]},
+    ],
+)
+def test_a_command_that_a_server_of_0_3_0_has_let_a_name_plant_is_dropped(
+    fields: dict[str, object],
+) -> None:
+    row = msgspec.convert(fields | {"Remedy": f"repair {PLANTED}"}, FindingRow)
     assert not any(step.commands for step in (*row.steps, *received_finding(row).remedy))
     assert "`" not in row.remedy
 

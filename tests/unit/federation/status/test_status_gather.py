@@ -335,7 +335,7 @@ async def test_a_gateway_that_refuses_our_address_needs_a_setting(
     async def read_banner(_gateway: Address, name: str, _deadline: float) -> str:
         return ADMITTED if name in admitted else ""
 
-    monkeypatch.setattr("proconsul.federation.transport.routes.read_banner", read_banner)
+    monkeypatch.setattr("proconsul.net.gateway_probes.read_banner", read_banner)
     async with world(authority) as w:
         w.local.routes = {"server.dc1.consul": w.home_at}
         assert "federation_source_cidrs" not in (await w.row())["Remedy"]
