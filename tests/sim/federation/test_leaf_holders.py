@@ -40,6 +40,9 @@ def test_a_machine_is_admitted_from_its_leaf_until_its_revocation(federation: Fe
     assert not is_admitted(c1, GatewayAdmission.SERVERS)
     s1.run("machines revoke -force dc1/c1")
     assert not is_admitted(c1)
+    # The node has left the catalog, too. A successor under its name must not be admitted.
+    holders = s1.agent.core.server.context.store.metadata.all(LEAF_HOLDERS).value
+    assert "c1" not in [holder.node for holder in holders]
 
 
 @pytest.mark.slow
