@@ -14,6 +14,7 @@ from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -22,6 +23,7 @@ from proconsul.client.models import AgentService
 from proconsul.client.settings import read_settings
 from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
 from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.mesh.builtin_proxy.admission import AdmissionWait
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.builtin_proxy.single_call import SingleCall
@@ -60,6 +62,7 @@ class Mesh:
         self.application: Callable[[PushStream], Awaitable[None]] = greet
         self.server = TcpServer(self._serve, name="ssh")
         self.port = 0
+        self.warnings: list[str] = []
         self.selected_hints: list[str | None] = []
         own = FEDERATION.leaf("admin")
         branches = {name: SIGNERS[name].pem for name in ("shop1", "shop2")} | {"shop3": ""}
@@ -110,7 +113,7 @@ class Mesh:
         """Returns the output, or the error."""
         files = os.open(input_path, os.O_RDONLY), os.open(self.output, _NEW_FILE)
         try:
-            await SingleCall("admin", read_settings(), files).run(callee, 5)
+            await SingleCall("admin", read_settings(), files, self.warnings.append).run(callee, 5)
         except CommandError as error:
             return str(error)
         finally:
@@ -360,3 +363,92 @@ def test_wrong_arguments_are_named(
 ) -> None:
     assert main(["connect", "dial", *arguments.split()]) == 1
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["db", "db.shop2", "db.SHOP2", "a.b.shop2", "db.", ".shop2"])
+def test_a_proxy_calls_what_dial_calls_and_uses_roots_token(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = []
+
+    async def dial(_call: SingleCall, callee: CalledService, _timeout_s: float) -> None:
+        await asyncio.sleep(0)
+        seen.append((callee.name, callee.datacenter, callee.is_pinned, "root's"))
+
+    async def serve(config: Any, settings: Any, **_: Any) -> None:
+        await asyncio.sleep(0)
+        [row] = config.upstreams
+        seen.append((row.name, row.datacenter, row.is_pinned, settings.token))
+
+    monkeypatch.setattr(SingleCall, "run", dial)
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.process.run", serve)
+    monkeypatch.setattr("proconsul.telemetry.logs.setup", lambda _: None)
+    monkeypatch.setattr(
+        "proconsul.cli.tokens.with_root_token", lambda settings: settings._replace(token="root's")
+    )
+    status = main(["connect", "dial", "-service", "admin", name])
+    assert main(["connect", "proxy", "-service", "admin", "-upstream", f"{name}:5432"]) == status
+    assert seen == seen[:1] * 2
+    assert bool(seen) == (name.strip(".") == name)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("refusals", [0, 3, 30, 1000])
+async def test_a_refused_caller_waits_and_requests_at_most_one_new_leaf(
+    refusals: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probe = AsyncMock(side_effect=[*[True] * refusals, False])
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.admission.is_refused", probe)
+    renew = AsyncMock()
+    admission = AdmissionWait(renew)
+    if refusals < 1000:
+        assert await admission.wait(("10.0.0.1", 8443)) == bool(refusals)
+    else:
+        for gateway in "10.0.0.1", "10.0.0.2":
+            with pytest.raises(StreamError, match="federation_source_cidrs"):
+                await admission.wait((gateway, 8443))
+    assert renew.await_count == (refusals >= 30)
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http", "grpc"])
+async def test_a_caller_without_http_is_told_that_the_sidecar_takes_only_http(
+    mesh: Mesh, tmp_path: Path, protocol: str
+) -> None:
+    async def respond(stream: PushStream) -> None:
+        while await stream.read():
+            pass
+        await stream.write(response)
+
+    mesh.leads_to("shop1")
+    mesh.answers_as("shop1")
+    mesh.application = respond
+    mesh.respond("health/connect/ssh", [mesh.entry(Proxy={"Config": {"protocol": protocol}})])
+    openings = (
+        b"SSH-2.0-OpenSSH_9.2 Debian\r\n",
+        b"\0\0\0\x08\x04\xd2",
+        b"GET / HTTP/1.0\r\n",
+        b"",
+    )
+    for opening, response in product(openings, (b"HTTP/1.1 400 Bad Request\r\n", b"")):  # noqa: B007 - `respond` reads it
+        (tmp_path / "input").write_bytes(opening)
+        result = await mesh.call(input_path=str(tmp_path / "input"))
+        is_mismatch = protocol != "tcp" and opening in openings[:2]
+        assert (f"has the protocol {protocol}" in result) == is_mismatch
+        assert ("services add ssh -protocol tcp" in result) == is_mismatch
+
+
+async def test_a_caller_that_waits_for_a_greeting_is_warned_and_loses_no_data(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def greet_late(stream: PushStream) -> None:
+        while not mesh.warnings:  # noqa: ASYNC110 - a list has no event
+            await asyncio.sleep(0.01)
+        await greet(stream)
+
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.single_call.SILENCE_S", 0.01)
+    mesh.leads_to("shop1")
+    mesh.answers_as("shop1")
+    mesh.application = greet_late
+    mesh.respond("health/connect/ssh", [mesh.entry(Proxy={"Config": {"protocol": "http"}})])
+    assert await mesh.call() == "hello"
+    assert "has the protocol http" in mesh.warnings[0]

@@ -236,7 +236,11 @@ class OwnSite:
         for name in sorted(self._parts.detoured):
             yield routes.DETOUR.found(
                 f"calls to {name} take a detour through a relay",
-                remedy=investigate(f"repair the link from {self._context.datacenter} to {name}"),
+                remedy=investigate(
+                    "repair the link from {here} to {name}",
+                    here=self._context.datacenter,
+                    name=name,
+                ),
             )
 
 

@@ -335,7 +335,7 @@ async def test_a_gateway_that_refuses_our_address_needs_a_setting(
     async def read_banner(_gateway: Address, name: str, _deadline: float) -> str:
         return ADMITTED if name in admitted else ""
 
-    monkeypatch.setattr("proconsul.federation.transport.routes.read_banner", read_banner)
+    monkeypatch.setattr("proconsul.net.gateway_probes.read_banner", read_banner)
     async with world(authority) as w:
         w.local.routes = {"server.dc1.consul": w.home_at}
         assert "federation_source_cidrs" not in (await w.row())["Remedy"]
@@ -570,9 +570,9 @@ async def test_denied_by_acl(authority: TestAuthority) -> None:
     ("has_token", "reads", "publishes", "reason", "remedy"),
     [
         (False, "Permission denied", "", "no replication token is set", "set acl.tokens.repl"),
-        (True, "Permission denied", "", 'lacks `operator = "read"`', "add that permission in dc2"),
+        (True, "Permission denied", "", 'lacks operator = "read"', "add that permission in dc2"),
         (True, "ACL not found", "", "dc2 does not know the replication", "correct acl.tokens.repl"),
-        (True, "", "Permission denied", 'lacks `operator = "write"`', "add that permission in dc2"),
+        (True, "", "Permission denied", 'lacks operator = "write"', "add that permission in dc2"),
         (True, "No cluster leader", "", "", ""),
     ],
 )
