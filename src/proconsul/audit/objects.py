@@ -34,7 +34,7 @@ from proconsul.domain.kv.types import KVSRequest
 from proconsul.domain.mesh.ca import types as connect
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
-from proconsul.domain.mesh.config_entries.transaction import EntryChange, EntryTransaction
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
 from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
 from proconsul.domain.operator import types as operator
@@ -77,7 +77,7 @@ FIELDS: dict[type, str] = {
     PreparedQueryRequest: "op query.name query.service.service",
     ConfigEntryRequest: "op kind=entry.KIND entry.name entry.sources",
     EntryTransaction: "directory changes",
-    EntryChange: "op kind name entry.sources",
+    TransactionChange: "op kind name entry.sources",
     SourceIntention: "name peer datacenter action",
     IntentionRequest: "op *intention",
     Intention: "id source=source_name destination=destination_name action",

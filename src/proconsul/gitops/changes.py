@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from difflib import unified_diff
 
 from proconsul.domain.mesh.config_entries import kinds
-from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.gitops import generated
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.ownership import UNKNOWN_DIGEST, Ownership
@@ -36,7 +36,7 @@ class PlannedChange:
     stored: EntryVersion | None
     wanted: EntryVersion | None
     """It is `stored` itself if only the claim changes."""
-    claim: Claim | None
+    claim: EntryClaim | None
     conflict: str = ""
     """Why it needs `-force`, as the predicate of a sentence about the entry."""
 
@@ -106,7 +106,7 @@ def compare(files: Versions, stored: Versions, ownership: Ownership, *, prunes: 
 
 
 def part_of_directory(
-    stored: EntryVersion | None, file: EntryVersion | None, seen: Claim | None
+    stored: EntryVersion | None, file: EntryVersion | None, seen: EntryClaim | None
 ) -> EntryVersion | None:
     """Returns a stored entry without what our commands have generated, unless the directory has that too."""
     if stored is None or (seen and stored.has_digest(seen.digest)):
@@ -147,7 +147,10 @@ def _follow_file(
 
 
 def _drop(
-    seen: Claim, stored: EntryVersion | None, own_part: EntryVersion | None, ownership: Ownership
+    seen: EntryClaim,
+    stored: EntryVersion | None,
+    own_part: EntryVersion | None,
+    ownership: Ownership,
 ) -> PlannedChange:
     is_gone = own_part is None and seen.datacenter in ("", ownership.datacenter)
     conflict = "" if is_gone else _conflict(seen, own_part, ownership)
@@ -167,7 +170,7 @@ def _in_place_of(
     return wanted and EntryVersion(wanted.entry, stored.requests)
 
 
-def _conflict(seen: Claim | None, own_part: EntryVersion | None, ownership: Ownership) -> str:
+def _conflict(seen: EntryClaim | None, own_part: EntryVersion | None, ownership: Ownership) -> str:
     """Says what somebody else has done to an entry since the directory saw it, or returns ""."""
     if seen is None or not seen.digest:
         if own_part is None:

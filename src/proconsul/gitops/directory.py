@@ -17,7 +17,7 @@ from proconsul.config.errors import SettingError
 from proconsul.config.sources import MAX_FILE_BYTES, parse_object
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.golang.weak_decode import WeakDecodeError
-from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, Claim
+from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, EntryClaim
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gitops.documents import EntryVersion, Versions
@@ -43,7 +43,7 @@ class Manifest(GoStruct, frozen=True, omit_defaults=True):
     """True if every entry that people write should be in a directory, so that any other is drift."""
     revision: str = ""
     """The revision of the servers' record at the last export."""
-    exported: tuple[Claim, ...] | None = None
+    exported: tuple[EntryClaim, ...] | None = None
     """What the last export has read, where that differs from the record. None if there was no export."""
 
 

@@ -188,8 +188,8 @@ def _redact(value: Any, name: str = "") -> Any:
 
 def _hidden_values(value: Any, redacted: Any) -> Iterator[str]:
     if isinstance(value, dict):
-        value, redacted = list(value.values()), list(redacted.values())
-    if isinstance(value, list):
+        yield from _hidden_values(list(value.values()), list(redacted.values()))
+    elif isinstance(value, list):
         for pair in zip(value, redacted, strict=True):
             yield from _hidden_values(*pair)
     elif isinstance(value, str) and value != redacted:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.gitops.changes import part_of_directory
 from proconsul.gitops.directory import (
     OLDER_EXPORT,
@@ -113,7 +113,7 @@ def _refuse_edited(
         )
 
 
-def _is_unedited(file: EntryVersion, seen: Claim | None, stored: EntryVersion | None) -> bool:
+def _is_unedited(file: EntryVersion, seen: EntryClaim | None, stored: EntryVersion | None) -> bool:
     if seen is None or not seen.digest.startswith(file.digest):
         return False
     if file.lacks_secrets or (file.secrets and seen.digest == file.whole_digest):

@@ -19,9 +19,9 @@ from msgspec import structs
 
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.directories import (
-    Claim,
     DirectoryRecord,
     DirectoryRecords,
+    EntryClaim,
 )
 from proconsul.gitops.directory import EntryDirectory
 from proconsul.gitops.documents import APPLIED_NOTE, Versions
@@ -39,11 +39,11 @@ class Ownership:
 
     record: DirectoryRecord
     """It has no revision before the first `apply`."""
-    recorded: dict[EntryKey, Claim]
+    recorded: dict[EntryKey, EntryClaim]
     """The claims of `record`."""
-    seen: dict[EntryKey, Claim]
+    seen: dict[EntryKey, EntryClaim]
     """The versions that the directory last saw. An empty digest means that it saw no entry."""
-    foreign: dict[EntryKey, tuple[str, Claim]]
+    foreign: dict[EntryKey, tuple[str, EntryClaim]]
     """The claims of other directories, each with the ID of its directory."""
     origin: str
     datacenter: str
@@ -85,10 +85,10 @@ class Ownership:
             return self.foreign[key][0]
         return self.record.id if key in self.recorded else ""
 
-    def claim(self, entry: kinds.ConfigEntry, digest: str) -> Claim:
+    def claim(self, entry: kinds.ConfigEntry, digest: str) -> EntryClaim:
         """Returns the directory's claim for a version of an entry. An earlier claim keeps its origin."""
         earlier = self.seen.get(entry_key(entry.KIND, entry.name))
-        return Claim(
+        return EntryClaim(
             kind=entry.KIND,
             name=entry.name,
             digest=digest,
@@ -97,11 +97,11 @@ class Ownership:
         )
 
 
-def _by_key(claims: Iterable[Claim]) -> dict[EntryKey, Claim]:
+def _by_key(claims: Iterable[EntryClaim]) -> dict[EntryKey, EntryClaim]:
     return {entry_key(claim.kind, claim.name): claim for claim in claims}
 
 
-def _claims_of_older_release(directory: EntryDirectory, stored: Versions) -> list[Claim]:
+def _claims_of_older_release(directory: EntryDirectory, stored: Versions) -> list[EntryClaim]:
     """Returns claims for all entries of a directory that release 0.3.0 has used, and none for a new one.
 
     That release noted `OWNER DIGEST` or `default/FOLDER DIGEST` in the entries that it wrote. Two teams may
@@ -117,4 +117,4 @@ def _claims_of_older_release(directory: EntryDirectory, stored: Versions) -> lis
         return []
     entries = (*named, *(version.entry for version in directory.versions.values()))
     names = (*(directory.older_export or ()), *((entry.KIND, entry.name) for entry in entries))
-    return [Claim(kind, name, UNKNOWN_DIGEST, directory.origin.name) for kind, name in names]
+    return [EntryClaim(kind, name, UNKNOWN_DIGEST, directory.origin.name) for kind, name in names]

@@ -9,10 +9,14 @@ from proconsul.domain.mesh.config_entries.directories import (
     DIRECTORIES,
     DIRECTORIES_MAX,
     RECORD_BYTES_MAX,
-    Claim,
     DirectoryRecord,
+    EntryClaim,
 )
-from proconsul.domain.mesh.config_entries.transaction import KEEP, EntryChange, EntryTransaction
+from proconsul.domain.mesh.config_entries.transaction import (
+    KEEP,
+    EntryTransaction,
+    TransactionChange,
+)
 from proconsul.state import config_entries, connect, final_state, gateways, records
 from proconsul.state.errors import StateError
 from proconsul.state.table import INTENTIONS
@@ -59,7 +63,7 @@ def apply(tx: Transaction, request: EntryTransaction) -> bool:
     return True
 
 
-def _rank(change: EntryChange) -> int:
+def _rank(change: TransactionChange) -> int:
     """Writes precede deletions, so that a service keeps its virtual IP if one entry replaces another.
 
     Only a gateway is deleted first, because that removes the links of both kinds of gateways with its name.
@@ -69,7 +73,7 @@ def _rank(change: EntryChange) -> int:
     return 0 if change.kind in gateways.KINDS else 2
 
 
-def _change_entry(tx: Transaction, change: EntryChange) -> None:
+def _change_entry(tx: Transaction, change: TransactionChange) -> None:
     if change.kind == c.SERVICE_INTENTIONS:  # The entry stands for the rows, too (ADR 14).
         for row in tx.t.rows_to(change.name):
             INTENTIONS.delete(tx, INTENTIONS.key(row))
@@ -111,5 +115,5 @@ def _put(tx: Transaction, record: DirectoryRecord) -> None:
     connect.set_provider_state(tx, records.message(DIRECTORIES.key(record.id), value))
 
 
-def _key_of(claim: Claim) -> tuple[str, str]:
+def _key_of(claim: EntryClaim) -> tuple[str, str]:
     return entry_key(claim.kind, claim.name)

@@ -32,6 +32,8 @@ ELSEWHERE = {
     "Federation.LastKnown",
     "Federation.ServiceNames",
     "Status.Clock",
+    "ConfigEntry.Directories",
+    "ConfigEntry.Transact",
     "ConnectCA.Anchors",
     "ConnectCA.LeafHolders",
     "Branch.AnonymousToken",

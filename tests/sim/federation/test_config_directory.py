@@ -169,6 +169,7 @@ def test_a_change_of_the_default_protocol_names_the_services_that_inherit_it(
     assert warning in s1.try_run(f"config apply {folder}", token=without_nodes).output
     output = s1.try_run(f"config apply {folder}").output
     assert re.findall(r"(\w+) in dc\d changes", output) == ["ssh"]
+    assert "till in dc2 keeps its protocol, but its callers in other datacenters change" in output
     assert "add -yes" in output
     assert not s1.get("/v1/config/proxy-defaults")
     assert warning in s1.run(f"config write {folder}/proxy-defaults-global.json")
@@ -245,3 +246,13 @@ def test_a_secondary_applies_to_the_primary_and_continues_after_a_promotion(
     c2.run(f"config apply -prune {folder}", token=writer)
     assert not c2.get("/v1/connect/intentions")
     assert not c2.get("/v1/config/http-route")
+
+
+@starts_from(one_server)
+def test_a_write_of_the_entry_mesh_keeps_the_requests_to_disconnect(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.run("intention disconnect web db")
+    requests = s1.get("/v1/config/mesh/mesh")["Meta"]
+    _add(federation.directory, {"Kind": "mesh", "Name": "mesh", "Meta": {"team": "ops"}})
+    s1.run(f"config write {federation.directory}/mesh-mesh.json")
+    assert s1.get("/v1/config/mesh/mesh")["Meta"] == requests | {"team": "ops"}

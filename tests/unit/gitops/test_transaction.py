@@ -10,9 +10,9 @@ import pytest
 
 from proconsul.compat.releases import CONSUL_1_8
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.domain.mesh.config_entries.forms import from_map
-from proconsul.domain.mesh.config_entries.transaction import EntryChange, EntryTransaction
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.state import directories
 from proconsul.state.directories import stored_records
 from proconsul.state.errors import StateError
@@ -38,14 +38,14 @@ def split_between(*subsets: str) -> list[Json]:
     ]
 
 
-def upsert(entry: Json, **fields: Any) -> EntryChange:
+def upsert(entry: Json, **fields: Any) -> TransactionChange:
     typed = from_map(entry).normalize()
-    claim = Claim(typed.KIND, typed.name, "digest")
-    return EntryChange("upsert", typed.KIND, typed.name, entry=typed, claim=claim, **fields)
+    claim = EntryClaim(typed.KIND, typed.name, "digest")
+    return TransactionChange("upsert", typed.KIND, typed.name, entry=typed, claim=claim, **fields)
 
 
 async def propose(
-    desk: Desk, *changes: EntryChange, directory: str = "a", revision: str = ""
+    desk: Desk, *changes: TransactionChange, directory: str = "a", revision: str = ""
 ) -> Any:
     """Bypasses the leader's checks, as a write does that comes between them and the command."""
     command = EntryTransaction(

@@ -41,6 +41,16 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
         )
 
 
+def stored_requests(client: Client) -> dict[str, str]:
+    """Returns the requests in the entry `mesh`. A write must keep them for the sites that are cut off."""
+    from proconsul.domain.mesh.intentions.disconnects import disconnects_for_branch
+
+    with suppress(CommandError):  # the write reports its own errors
+        stored = in_primary(client).config.get("mesh", "mesh") or {}
+        return disconnects_for_branch(stored.get("Meta"), frozenset())
+    return {}
+
+
 def note_spared(sources: list[str], destination: str) -> None:
     """Tells the user how to close what a restriction of these sources leaves open, if there are any."""
     note_spared_pairs([(source, destination) for source in sources])

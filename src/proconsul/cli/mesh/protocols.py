@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError, Client, models
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
@@ -20,14 +20,12 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
+from proconsul.util.quoting import quoted_name
 
 Entries: TypeAlias = Mapping[tuple[str, str], kinds.ConfigEntry]
 """By kind, and by name in lower case."""
 
-PIN_REMEDY = (
-    "To keep the protocol of a service, set Protocol in its service-defaults, or repeat its"
-    " `proconsul services add` with -protocol"
-)
+_PIN_REMEDY = "To keep the protocol of a service, set Protocol in its service-defaults"
 _GLOBAL = kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL
 _SITES_SHOWN = 3
 
@@ -37,7 +35,7 @@ class ProtocolChanges:
     """Sentences for the operator."""
 
     chosen: list[str] = field(default_factory=list)
-    """About the services whose own `service-defaults` name the new protocol."""
+    """About the services that have chosen a protocol, by their `service-defaults` or in their branch."""
     inherited: list[str] = field(default_factory=list)
     """About the services that have not chosen it, and the sites in which there may be more."""
 
@@ -57,25 +55,42 @@ def protocol_changes(client: Client, old: Entries, new: Entries) -> ProtocolChan
         unknown = f"The running services could not be listed ({error})"
     else:
         unknown = f"{some_names(followers.unknown)} did not respond" if followers.unknown else ""
-        rows = ((row.name, row.datacenter, row.branch_protocol) for row in followers.services)
-        for (name, before, after), sites in sorted(_alterations(rows, old, new).items()):
-            line = f"{name} in {some_names(sites, _SITES_SHOWN)} changes from {before} to {after}"
-            (changes.chosen if _own(new, name) else changes.inherited).append(printable(line))
+        for alteration, sites in sorted(_alterations(followers.services, old, new).items()):
+            is_chosen = alteration.is_only_for_callers or _own(new, alteration.service)
+            (changes.chosen if is_chosen else changes.inherited).append(alteration.describe(sites))
     if unknown and any(not _own(new, name) for name in altered):
         changes.inherited.append(printable(f"{unknown}, so further services may change"))
     return changes
 
 
+class _Alteration(NamedTuple):
+    service: str
+    before: str
+    after: str
+    is_only_for_callers: bool = False
+    """True if a branch keeps its own protocol. Other datacenters do not know that one."""
+
+    def describe(self, sites: list[str]) -> str:
+        subject = f"{quoted_name(self.service)} in {some_names(sites, _SITES_SHOWN)}"
+        verb = "changes"
+        if self.is_only_for_callers:
+            verb = "keeps its protocol, but its callers in other datacenters change"
+        return printable(f"{subject} {verb} from {self.before} to {self.after}")
+
+
 def _alterations(
-    followers: Iterable[tuple[str, str, str]], old: Entries, new: Entries
-) -> dict[tuple[str, str, str], list[str]]:
-    """Returns the datacenters for each service, with its old and its new protocol there."""
-    found: dict[tuple[str, str, str], list[str]] = {}
-    for name, datacenter, branch_protocol in followers:
-        before = _protocol(old, name, branch_protocol)
-        after = _protocol(new, name, branch_protocol)
-        if before != after:
-            found.setdefault((name, before, after), []).append(datacenter)
+    followers: Iterable[models.ProtocolFollower], old: Entries, new: Entries
+) -> dict[_Alteration, list[str]]:
+    """Returns the datacenters in which each alteration happens."""
+    found: dict[_Alteration, list[str]] = {}
+    for row in followers:
+        before, after = (_protocol(side, row.name, row.branch_protocol) for side in (old, new))
+        alteration = _Alteration(row.name, before, after)
+        if before == after != _protocol(new, row.name):
+            before, after = (_protocol(side, row.name) for side in (old, new))
+            alteration = _Alteration(row.name, before, after, is_only_for_callers=True)
+        if alteration.before != alteration.after:
+            found.setdefault(alteration, []).append(row.datacenter)
     return found
 
 
@@ -119,4 +134,4 @@ def describe(changes: ProtocolChanges) -> list[str]:
     """Returns the lines of a warning, or none."""
     lines = [f"  {line}" for line in (*changes.inherited, *changes.chosen)]
     head = "Warning: This alters the protocol of running services. Calls in another protocol will fail:"
-    return [head, *lines, *([PIN_REMEDY] if changes.inherited else [])] if lines else []
+    return [head, *lines, _PIN_REMEDY] if lines else []

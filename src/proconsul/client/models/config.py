@@ -105,16 +105,6 @@ class BoundAPIGatewayListener(Model):
     certificates: list[models.ResourceReference] = json_field("Certificates")
 
 
-class Claim(Model):
-    """An object of `config.directories` and other operations."""
-
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    digest: str = json_field("Digest")
-    origin: str = json_field("Origin")
-    datacenter: str = json_field("Datacenter")
-
-
 class CookieConfig(Model):
     """An object of `config.put` and other operations."""
 
@@ -139,7 +129,7 @@ class DirectoryChange(Model):
     index: int = json_field("Index")
     owner: str = json_field("Owner")
     entry: dict[str, Any] = json_field("Entry")
-    claim: models.Claim | None = json_field("Claim")
+    claim: models.EntryClaim | None = json_field("Claim")
 
 
 class DirectoryRecord(Model):
@@ -147,7 +137,7 @@ class DirectoryRecord(Model):
 
     id: str = json_field("ID")
     revision: str = json_field("Revision")
-    claims: list[models.Claim] = json_field("Claims")
+    claims: list[models.EntryClaim] = json_field("Claims")
     is_filtered: bool = json_field("IsFiltered")
 
 
@@ -175,6 +165,16 @@ class DirectoryTransactionResult(Model):
 
 class EmptyObject(Model):
     """An object of `config.delete` and other operations."""
+
+
+class EntryClaim(Model):
+    """An object of `config.directories` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    digest: str = json_field("Digest")
+    origin: str = json_field("Origin")
+    datacenter: str = json_field("Datacenter")
 
 
 class EntryStatus(Model):

@@ -197,7 +197,7 @@ class OwnSite:
         if server := next(known, None):
             if not server.has(methods.STATUS_FINDINGS.capability):
                 reason = f"the server {node} runs {server.release.label}, and does not report on its health"
-                remedy = investigate(server.replica.remedy)
+                remedy = investigate("upgrade or replace {node}", node=node)
                 return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
             body = encode(SiteReportRequest(only_server=True))
             try:

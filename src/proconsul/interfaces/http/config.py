@@ -21,7 +21,7 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
-from proconsul.domain.mesh.config_entries.transaction import EntryChange, EntryTransaction
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
@@ -101,7 +101,7 @@ def _transaction(body: bytes) -> EntryTransaction:
     for key in unused:
         raise ConfigEntryError(f"invalid key {go_quote(key)}")
     changes = (
-        EntryChange(
+        TransactionChange(
             op=row.op,
             kind=row.kind,
             name=row.name,

@@ -17,13 +17,17 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.directories import (
     DIRECTORIES,
-    Claim,
     DirectoryRecord,
     DirectoryRecords,
+    EntryClaim,
 )
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
-from proconsul.domain.mesh.config_entries.transaction import KEEP, EntryChange, EntryTransaction
+from proconsul.domain.mesh.config_entries.transaction import (
+    KEEP,
+    EntryTransaction,
+    TransactionChange,
+)
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.acme import delete_issued
@@ -56,7 +60,7 @@ class Directories:
         return DirectoryRecords(self._context.datacenter, records)
 
     def _visible_records(self, authorizer: Authorizer) -> Steps[tuple[DirectoryRecord, ...]]:
-        def is_visible(claim: Claim) -> bool:
+        def is_visible(claim: EntryClaim) -> bool:
             stored = self._context.store.config_entries.find(claim.kind, claim.name)
             if claim.kind == c.INLINE_CERTIFICATE:  # Reads hide only its key.
                 return authorizer.mesh_read()
@@ -94,7 +98,9 @@ class Directories:
                 await delete_issued(context, change.name)
         return is_applied
 
-    async def _validated(self, change: EntryChange, authorizer: Authorizer) -> EntryChange:
+    async def _validated(
+        self, change: TransactionChange, authorizer: Authorizer
+    ) -> TransactionChange:
         """Returns the change with a normalised entry, if that is valid regardless of other entries."""
         context = self._context
         with _naming(change):
@@ -112,7 +118,7 @@ class Directories:
         await checkpoint()
         return change
 
-    def _authorize(self, change: EntryChange, authorizer: Authorizer) -> None:
+    def _authorize(self, change: TransactionChange, authorizer: Authorizer) -> None:
         """A change of only the claim needs the permission to write the entry, too."""
         store = self._context.store
         stored = store.config_entries.find(change.kind, change.name) if change.op == KEEP else None
@@ -121,7 +127,7 @@ class Directories:
         if change.entry is not None:
             admission.require_spellings(store, entry, authorizer)
 
-    def _completed(self, change: EntryChange, authorizer: Authorizer) -> EntryChange:
+    def _completed(self, change: TransactionChange, authorizer: Authorizer) -> TransactionChange:
         """Repeats what depends on the stored entry, now that no other write to it is in flight."""
         with _naming(change):
             self._authorize(change, authorizer)
@@ -147,7 +153,7 @@ class Directories:
             await context.settled(MessageType.ENTRY_TRANSACTION, request)
             yield
 
-    async def _check_final_state(self, changes: Sequence[EntryChange]) -> None:
+    async def _check_final_state(self, changes: Sequence[TransactionChange]) -> None:
         tables = self._context.store.tables
         changed = {change.key: change.entry for change in changes if change.op != KEEP}
         metadata = dict(METADATA.rows(tables))
@@ -165,7 +171,7 @@ class Directories:
 
 
 @contextmanager
-def _naming(change: EntryChange) -> Iterator[None]:
+def _naming(change: TransactionChange) -> Iterator[None]:
     """Adds the entry to the message of a refusal."""
     try:
         yield

@@ -176,10 +176,11 @@ def test_keys_can_be_listed_recursively_without_values(
 
 @pytest.mark.usefixtures("agent")
 def test_proxy_defaults_are_called_global(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    agent: Agent, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Consul #14833."""
     (tmp_path / "a.hcl").write_text('Kind = "proxy-defaults"')
+    agent.responses["/v1/config/proxy-defaults/global"] = (403, "Permission denied")
     assert main(["config", "write", str(tmp_path / "a.hcl")]) == 0
     assert capsys.readouterr().out == "Config entry written: proxy-defaults/global\n"
 

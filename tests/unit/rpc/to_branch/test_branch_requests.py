@@ -16,6 +16,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.to_branch.link import BranchLink
 from proconsul.rpc.to_branch.requests import TokenTranslation
@@ -56,6 +57,8 @@ def _with_secret(type_: Any, wanted: str) -> bytes:
     request = filled(type_, lambda path: SECRET if path == wanted else "")
     if type_ is ConfigEntryRequest:
         request = replace(request, entry=make("service-defaults", "web"))
+    if type_ is EntryTransaction:
+        request = replace(request, changes=())
     return encode(request)
 
 

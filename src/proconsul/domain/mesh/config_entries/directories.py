@@ -20,7 +20,7 @@ RECORD_BYTES_MAX = 4 << 20
 """A secondary stores a record with one command. A usual claim takes about 120 bytes."""
 
 
-class Claim(GoStruct, frozen=True, omit_defaults=True):
+class EntryClaim(GoStruct, frozen=True, omit_defaults=True):
     """An entry belongs to a directory, which last applied it with the contents that `digest` stands for."""
 
     kind: str = ""
@@ -38,7 +38,7 @@ class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
     id: str = ""
     revision: str = ""
     """A random value that each `config apply` of this directory replaces, unless it changes nothing."""
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[EntryClaim, ...] = ()
     is_filtered: bool = False
     """Only in a response: True if the token may not read the entries of further claims."""
 

@@ -15,7 +15,11 @@ from proconsul.domain.base import NIL, GoStruct, SelfMarshalled, Uint64, encode,
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.directories import CLAIM_CHARS_MAX, DIRECTORY_ID, Claim
+from proconsul.domain.mesh.config_entries.directories import (
+    CLAIM_CHARS_MAX,
+    DIRECTORY_ID,
+    EntryClaim,
+)
 from proconsul.domain.mesh.config_entries.opaque import lacking_fields
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
@@ -25,7 +29,7 @@ KEEP = "keep"
 """The operation that leaves an entry as it is, and changes only its claim."""
 
 
-class EntryChange(GoStruct, frozen=True, gc=False):
+class TransactionChange(GoStruct, frozen=True, gc=False):
     """What happens to one entry. `modify_index` and `owner` are conditions of the whole transaction."""
 
     op: str = ""
@@ -38,7 +42,7 @@ class EntryChange(GoStruct, frozen=True, gc=False):
     """The directory to which the entry belongs now, or "" if it must belong to none."""
     entry: c.ConfigEntry | None = None
     """None unless the operation is `UPSERT`."""
-    claim: Claim | None = None
+    claim: EntryClaim | None = None
     """The directory's claim afterwards. With None, the entry then belongs to no directory."""
 
     @property
@@ -62,7 +66,7 @@ class EntryChange(GoStruct, frozen=True, gc=False):
         for part in (self.entry, self.claim):
             if part is not None and (part.kind, part.name) != (self.kind, self.name):
                 yield "its Entry and its Claim must have the same Kind and Name"
-        claim = self.claim or Claim()
+        claim = self.claim or EntryClaim()
         for value in (claim.name, claim.digest, claim.origin, claim.datacenter):
             if len(value) > CLAIM_CHARS_MAX or not _is_utf8(value):
                 yield f"each field of its Claim must be UTF-8 of at most {CLAIM_CHARS_MAX} characters"
@@ -80,7 +84,7 @@ class _EncodedChange(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
     owner: str = ""
     entry: Raw = NIL
-    claim: Claim | None = None
+    claim: EntryClaim | None = None
 
 
 class _EncodedTransaction(GoStruct, frozen=True, gc=False):
@@ -102,7 +106,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     """A condition: the revision of the directory's record, or "" if it must have none."""
     next_revision: str = ""
     """The leader chooses it."""
-    changes: tuple[EntryChange, ...] = ()
+    changes: tuple[TransactionChange, ...] = ()
 
     def problems(self) -> Iterator[str]:
         """Yields what makes the request malformed. It does not validate the entries."""
@@ -146,7 +150,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         message = decode_large(data, _EncodedTransaction)
         changes = (
-            EntryChange(
+            TransactionChange(
                 op=change.op,
                 kind=change.kind,
                 name=change.name,

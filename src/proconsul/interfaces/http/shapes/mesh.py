@@ -7,7 +7,7 @@ from typing import Any
 
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
-from proconsul.domain.mesh.config_entries.directories import Claim
+from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
 
@@ -30,7 +30,7 @@ class DirectoryChange(GoStruct, frozen=True):
     """The entry must belong to this directory. "" means that it must belong to none."""
     entry: dict[str, Any] | None = None
     """The entry that `upsert` writes."""
-    claim: Claim | None = None
+    claim: EntryClaim | None = None
     """The directory's claim afterwards. Without one, the entry then belongs to no directory."""
 
 
