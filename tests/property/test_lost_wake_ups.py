@@ -50,6 +50,7 @@ async def test_the_examples_change_the_result_of_every_blocking_query() -> None:
         *PEERED,
         *CHANGES["the policy of the token changes"],
         *CHANGES["a service moves behind a gateway"],
+        *CHANGES["the node of a leaf's holder comes, moves and leaves"],
         *CHANGES["the token is deleted"],
     ]
     assert await _changed_methods(None, [], writes) == set(BLOCKING)

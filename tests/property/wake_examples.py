@@ -10,10 +10,13 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.catalog import coordinate
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation import states as federation
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.kv import session
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.leaf_holders import LEAF_HOLDERS, LeafHolder
 from proconsul.domain.mesh.config_entries import kinds as k
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -66,6 +69,8 @@ _TERMINATING = k.TerminatingGatewayConfigEntry(
 _INGRESS = k.IngressGatewayConfigEntry(
     kind=k.INGRESS_GATEWAY, name="gw2", listeners=[k.IngressListener(80, "tcp", [k.IngressService("web")])])
 _GATEWAY = _service("n2", "s3", "gw", c.TERMINATING_GATEWAY)
+_HOLDER = Membership.of(ListedMachine("dc1", "n3", "key", "id", ("client",))).encode() | {
+    LEAF_HOLDERS.key("id"): LEAF_HOLDERS.encode(LeafHolder("id", "n3", 1 << 32))}
 
 FILLED: list[Command] = [
     *(_key(kv.KV_SET, key) for key in reversed(KEYS)),
@@ -95,6 +100,9 @@ PEERED = [*ESTABLISHED, *(imported(command) for command in FILLED if command[0] 
 CHANGES: dict[str, list[Command]] = {
     "a service moves behind a gateway": [_GATEWAY, _entry(k.ServiceConfigEntry(
         kind=k.SERVICE_DEFAULTS, name="web", destination=DestinationConfig(["192.0.2.1"], 443)))],
+    "the node of a leaf's holder comes, moves and leaves": [
+        *((Type.RECORD, SystemMetadataEntry(*row)) for row in _HOLDER.items()), _register("n3"),
+        (Type.REGISTER, c.RegisterRequest(node="n3", address="10.0.0.3")), _deregister("n3")],
     "a tree around a readable prefix is deleted": [_key(kv.KV_DELETE_TREE, "cfg/app")],
     "a tree around a tombstone is deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "c")],
     "all keys are deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "")],
