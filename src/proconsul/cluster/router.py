@@ -212,7 +212,7 @@ class Router:
         """
         if isinstance(request, ConfigEntryRequest):
             receivers = ServerSet(datacenter, [via.replica]) if via else self.server_set(datacenter)
-            if problem := receivers.outdated("is not trusted with config entries"):
+            if problem := receivers.outdated("may apply a config entry only in part"):
                 raise DomainError(problem.reason)
         if not (found := requirements(request)):
             return

@@ -4,13 +4,13 @@
 saw it:
 
     the file             the primary's entry        result
-    equals the entry     any                        nothing, but the directory has now seen it
+    equals the entry     is not another's           nothing, but the directory has now seen it
     differs, or is new   as last seen               the file is written
     differs, or is new   changed, deleted or new    a conflict
     was deleted          as last seen               -prune deletes the entry
     was deleted          changed                    a conflict, with -prune
     never existed        belongs to no directory    drift, if the directory is complete
-    exists               belongs to another one     a conflict
+    exists               is another directory's     a conflict
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.gitops import generated
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.ownership import UNKNOWN_DIGEST, Ownership
-from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.state.tables import EntryKey
 
 
 @dataclass(frozen=True, repr=False)
@@ -176,7 +176,11 @@ def _conflict(seen: EntryClaim | None, own_part: EntryVersion | None, ownership:
         if own_part is None:
             return ""
         generator = generated.generator_of(own_part)
-        return f"is managed by {generator}" if generator else "was written in another way"
+        return (
+            f"is managed by {generator}"
+            if generator
+            else "already exists, and was not written from this directory"
+        )
     if seen.digest == UNKNOWN_DIGEST:
         return (
             f"{'differs' if own_part else 'is missing'}, and no version of it has been recorded yet"

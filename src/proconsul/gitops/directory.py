@@ -23,8 +23,8 @@ from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.identity import Origin, origin_of
 from proconsul.gitops.primary import is_derived
-from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.runtime import regular_file
+from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.wire import hcl
 

@@ -27,7 +27,8 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     SOURCE_DATACENTER,
 )
 from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
-from proconsul.mesh.config_entries.transition import EntryKey, key_of
+from proconsul.mesh.config_entries.transition import key_of
+from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, error_prefix
 
 HIDDEN = "<hidden>"
@@ -94,7 +95,7 @@ class EntryVersion:
 
     @property
     def whole_digest(self) -> str:
-        """The digest, followed by one of the secrets if there are any. Only the servers store it."""
+        """`digest`, followed by a digest of the secrets if there are any. It is never written to a file."""
         return self.digest + (_hash(json.dumps(self.secrets)) if self.secrets else "")
 
     def has_digest(self, digest: str) -> bool:

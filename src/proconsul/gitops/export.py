@@ -20,7 +20,7 @@ from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.generated import ACME, generator_of
 from proconsul.gitops.ownership import Ownership
 from proconsul.gitops.primary import PrimaryState
-from proconsul.mesh.config_entries.transition import EntryKey
+from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
 
@@ -46,9 +46,10 @@ def export(
     with_keys: bool,
     forces: bool,
 ) -> ExportResult:
-    """Files that say the same stay as they are. Raises `CommandError`.
+    """Writes and removes files until they match the primary. Raises `CommandError`.
 
-    Unless it `is_complete`, only the entries that the directory already has are updated.
+    A file that matches is not rewritten.
+    Without `is_complete`, only the entries that the directory already has are updated.
     """
     files = directory.versions
     stored = state.stored

@@ -25,12 +25,11 @@ from proconsul.domain.mesh.config_entries.directories import (
 )
 from proconsul.gitops.directory import EntryDirectory
 from proconsul.gitops.documents import APPLIED_NOTE, Versions
-from proconsul.mesh.config_entries.transition import EntryKey
-from proconsul.state.tables import entry_key
+from proconsul.state.tables import EntryKey, entry_key
 
 UNKNOWN_DIGEST = "unknown"
-"""Stands for the version that release 0.3.0 last applied. It equals no entry, and not its absence either.
-Permanent, for stored data."""
+"""Stands for the version that release 0.3.0 last applied. It is unknown, so an entry that differs from
+its file or is missing is a conflict. Permanent, for stored data."""
 
 
 @dataclass(frozen=True)

@@ -18,8 +18,8 @@ from proconsul.gitops.directory import EntryDirectory
 from proconsul.gitops.documents import EntryVersion
 from proconsul.gitops.ownership import Ownership
 from proconsul.gitops.primary import PrimaryState
-from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.mesh.config_entries.trial import try_changes
+from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError
 
 Changes: TypeAlias = Mapping[EntryKey, PlannedChange]
@@ -84,8 +84,8 @@ def commit(
                 f" transaction: {error}\nAdd the files in several steps"
             ) from None
         raise CommandError(
-            f"Cannot apply the directory: {error}\nNo part of the changes was made without the"
-            " others. `proconsul config diff` shows what still differs"
+            f"Cannot apply the directory: {error}\nEither all changes were made, or none."
+            " `proconsul config diff` shows what still differs"
         ) from None
 
 

@@ -18,11 +18,10 @@ from proconsul.domain.mesh.discovery_chain.graph import ChainError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state import config_graph, export_graph, intention_graph
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import EntryKey, Tables, entry_key
 
-EntryKey: TypeAlias = tuple[str, str]
 _Lookup: TypeAlias = Callable[[str, str], c.ConfigEntry | None]
-_OF_CHAINS = (
+_AFFECTING_CHAINS = (
     c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER,
     c.INGRESS_GATEWAY,
 )  # fmt: skip
@@ -46,7 +45,7 @@ def affected_chains(t: Tables, replaced: Mapping[EntryKey, c.ConfigEntry | None]
     """Returns what has to be checked. A chain is blamed on a change of its own service if there is one."""
     affected = AffectedChains({}, {})
     for key, old in replaced.items():
-        if (entry := t.config_entries.get(key) or old) is None or key[0] not in _OF_CHAINS:
+        if (entry := t.config_entries.get(key) or old) is None or key[0] not in _AFFECTING_CHAINS:
             continue
         if key[0] == c.INGRESS_GATEWAY:
             others = [key] if key in t.config_entries else []

@@ -79,6 +79,9 @@ woken by new names, because ACLs may allow another spelling of the same one."""
 InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
 
+EntryKey = tuple[str, str]
+"""(kind, name) of a config entry, the name in lower case."""
+
 GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 

@@ -132,7 +132,7 @@ async def test_a_new_service_never_gets_the_virtual_ip_of_a_deleted_one(desk: De
     [
         ({"Op": "patch"}, "Op must be"),
         ({"Kind": "other"}, "does not have this kind"),
-        ({"Entry": protocol("web")}, "exactly the Op upsert"),
+        ({"Entry": protocol("web")}, "required with the Op upsert"),
         ({"Op": "upsert", "Entry": protocol("db")}, "the same Kind and Name"),
         ({"Claim": {"Kind": "service-intentions", "Name": "web"}}, "the same Kind and Name"),
         ({"Speed": 1}, "invalid key"),

@@ -149,7 +149,7 @@ def withdraw(parsed: Parsed) -> None:
     _print_names(parsed, node, names)
     if parsed["branch"]:
         return
-    # Such a certificate can outlast both upgrades. Remove in 0.5.0.
+    # A certificate of 0.2.0 can outlast the upgrades to 0.3.0 and to this release. Remove in 0.5.0.
     out(
         f"Our proxies refuse its certificates for {services} in all reachable datacenters with upgraded"
         " servers. A certificate that release 0.2.0 has signed works until it expires, unless you revoke"

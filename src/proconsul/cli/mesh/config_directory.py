@@ -40,7 +40,7 @@ _PRUNE = bool_flag("prune", "Delete the entries that belong to the directory, bu
 _USAGE = "[options] DIRECTORY"
 _ATTEMPTS = 3
 """A new status of a gateway raises the index of its entry. That fails a transaction, but is no conflict."""
-_NO_RECORDS = "This agent, its servers or the primary's keep no records of directories"
+_NO_RECORDS = "This agent or a server is too old to record what a directory has applied"
 
 
 class _Sides(NamedTuple):
@@ -54,7 +54,8 @@ class _Sides(NamedTuple):
 
 @command(
     bool_flag(
-        "complete", "Add the entries of no directory to one that was applied without an export."
+        "complete",
+        "Also export the entries that belong to no directory, and report later ones as drift.",
     ),
     bool_flag("all", "Also add the entries that other commands or directories manage."),
     bool_flag("private-keys", "Include private keys, in files that only you can read."),
@@ -88,7 +89,10 @@ def export(parsed: Parsed) -> None:
     for manager, titles in result.left_out.items():
         out(printable(f"==> Left out, as managed by {manager}: {some_names(titles)}"))
     if not is_complete:
-        err("Note: Only the entries of this directory were updated. -complete adds those of none")
+        err(
+            "Note: Only the entries of this directory were updated. -complete also exports those that"
+            " belong to no directory"
+        )
     document = {
         "Written": list(map(str, result.written)),
         "Removed": list(map(str, result.removed)),
@@ -140,8 +144,8 @@ def diff(parsed: Parsed) -> int:
     _PRUNE,
     bool_flag(
         "yes",
-        "Alter the protocols of services that have chosen none. With -prune, accept a directory"
-        " that is empty, or may be a copy of another one.",
+        "Do not ask before changing a protocol that services inherit, or before pruning from a"
+        " directory that is empty or may be a copy.",
     ),
     bool_flag("force", "Also undo what somebody else has changed, and take over their entries."),
     *_COMMON,

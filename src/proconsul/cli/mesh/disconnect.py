@@ -43,11 +43,11 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
 
 def stored_requests(client: Client) -> dict[str, str]:
     """Returns the requests in the entry `mesh`. A write must keep them for the sites that are cut off."""
-    from proconsul.domain.mesh.intentions.disconnects import disconnects_for_branch
+    from proconsul.domain.mesh.intentions.disconnects import disconnect_notes
 
     with suppress(CommandError):  # the write reports its own errors
         stored = in_primary(client).config.get("mesh", "mesh") or {}
-        return disconnects_for_branch(stored.get("Meta"), frozenset())
+        return disconnect_notes(stored.get("Meta"))
     return {}
 
 

@@ -50,12 +50,12 @@ def protocol_changes(client: Client, old: Entries, new: Entries) -> ProtocolChan
     if not (altered or replacing):
         return changes
     try:
-        followers = client.config.protocols()
+        inheriting = client.config.protocols()
     except ApiError as error:
         unknown = f"The running services could not be listed ({error})"
     else:
-        unknown = f"{some_names(followers.unknown)} did not respond" if followers.unknown else ""
-        for alteration, sites in sorted(_alterations(followers.services, old, new).items()):
+        unknown = f"{some_names(inheriting.unknown)} did not respond" if inheriting.unknown else ""
+        for alteration, sites in sorted(_alterations(inheriting.services, old, new).items()):
             is_chosen = alteration.is_only_for_callers or _own(new, alteration.service)
             (changes.chosen if is_chosen else changes.inherited).append(alteration.describe(sites))
     if unknown and any(not _own(new, name) for name in altered):
@@ -79,11 +79,11 @@ class _Alteration(NamedTuple):
 
 
 def _alterations(
-    followers: Iterable[models.ProtocolFollower], old: Entries, new: Entries
+    inheriting: Iterable[models.InheritingService], old: Entries, new: Entries
 ) -> dict[_Alteration, list[str]]:
     """Returns the datacenters in which each alteration happens."""
     found: dict[_Alteration, list[str]] = {}
-    for row in followers:
+    for row in inheriting:
         before, after = (_protocol(side, row.name, row.branch_protocol) for side in (old, new))
         alteration = _Alteration(row.name, before, after)
         if before == after != _protocol(new, row.name):

@@ -161,9 +161,9 @@ class ConfigOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def protocols(self) -> ApiCall[models.ProtocolFollowers]:
+    def protocols(self) -> ApiCall[models.InheritingServices]:
         """Lists the services of all datacenters whose protocol follows the primary's config entries.
 
         `config write` and `config apply` name those that a change would affect.
         """
-        return ApiCall("GET", "/v1/internal/config/protocols", returns="ProtocolFollowers")
+        return ApiCall("GET", "/v1/internal/config/protocols", returns="InheritingServices")

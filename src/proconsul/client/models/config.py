@@ -407,6 +407,21 @@ class IngressServiceConfig(Model):
     passive_health_check: models.PassiveHealthCheck | None = json_field("PassiveHealthCheck")
 
 
+class InheritingService(Model):
+    """An object of `config.protocols`."""
+
+    name: str = json_field("Name")
+    datacenter: str = json_field("Datacenter")
+    branch_protocol: str = json_field("BranchProtocol")
+
+
+class InheritingServices(Model):
+    """An object of `config.protocols`."""
+
+    services: list[models.InheritingService] = json_field("Services")
+    unknown: list[str] = json_field("Unknown")
+
+
 class InlineCertificateConfigEntry(Model):
     """An object of `config.put` and other operations."""
 
@@ -590,21 +605,6 @@ class PeeringMeshConfig(Model):
     """An object of `config.put` and other operations."""
 
     peer_through_mesh_gateways: bool = json_field("PeerThroughMeshGateways")
-
-
-class ProtocolFollower(Model):
-    """An object of `config.protocols`."""
-
-    name: str = json_field("Name")
-    datacenter: str = json_field("Datacenter")
-    branch_protocol: str = json_field("BranchProtocol")
-
-
-class ProtocolFollowers(Model):
-    """An object of `config.protocols`."""
-
-    services: list[models.ProtocolFollower] = json_field("Services")
-    unknown: list[str] = json_field("Unknown")
 
 
 class ProxyConfigEntry(Model):

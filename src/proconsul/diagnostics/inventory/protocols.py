@@ -10,7 +10,7 @@ from functools import partial
 
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog.types import CONNECT_PROXY, NodeService
+from proconsul.domain.catalog.types import CONNECT_PROXY, SIDECAR_SUFFIX, NodeService
 from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import resolve
@@ -21,11 +21,10 @@ from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 
-_SIDECAR = "-sidecar-proxy"
 _KINDS = [c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.TERMINATING_GATEWAY]
 
 
-class ProtocolFollower(GoStruct, frozen=True):
+class InheritingService(GoStruct, frozen=True):
     """A service that accepts calls of the mesh in one datacenter."""
 
     name: str
@@ -34,24 +33,24 @@ class ProtocolFollower(GoStruct, frozen=True):
     """The `-protocol` that it has chosen in a branch. Only the primary's `service-defaults` replace it."""
 
 
-class ProtocolFollowers(GoStruct, frozen=True):
+class InheritingServices(GoStruct, frozen=True):
     """The response for all datacenters."""
 
-    services: list[ProtocolFollower]
+    services: list[InheritingService]
     unknown: list[str]
     """The datacenters that have not responded."""
 
 
-async def protocol_followers(client: InventoryClient) -> ProtocolFollowers:
+async def inheriting_services(client: InventoryClient) -> InheritingServices:
     """Asks all datacenters concurrently. Raises one of `FAILURES` if even their names are unknown."""
-    found = await client.everywhere(partial(_followers_in, client))
-    return ProtocolFollowers(
+    found = await client.everywhere(partial(_services_in, client))
+    return InheritingServices(
         services=[row for rows in found.values() for row in rows or ()],
         unknown=sorted({name for name, rows in found.items() if rows is None} | client.unasked),
     )
 
 
-async def _followers_in(client: InventoryClient, datacenter: str) -> list[ProtocolFollower]:
+async def _services_in(client: InventoryClient, datacenter: str) -> list[InheritingService]:
     request = DCSpecificRequest(datacenter=datacenter)
     registered = set((await client.call(methods.CATALOG_LIST_SERVICES, request)).services or ())
     of_proxies = ServiceDumpRequest(
@@ -69,18 +68,21 @@ async def _followers_in(client: InventoryClient, datacenter: str) -> list[Protoc
     }
     # A token without `node:read` sees no instances, but still the usual names of their sidecars.
     hidden = registered - {proxy.service for proxy in proxies}
-    names |= {name.removesuffix(_SIDECAR) for name in hidden if name.endswith(_SIDECAR)}
+    names |= {name.removesuffix(SIDECAR_SUFFIX) for name in hidden if name.endswith(SIDECAR_SUFFIX)}
     names |= registered & {link.service.name for row in entries for link in services_behind(row)}
     chosen = {
         entry.name: entry.protocol
         for entry in entries
         if isinstance(entry, c.ServiceConfigEntry) and entry.meta == branch_mark(datacenter)
     }
-    return [ProtocolFollower(name, datacenter, chosen.get(name, "")) for name in sorted(names)]
+    return [InheritingService(name, datacenter, chosen.get(name, "")) for name in sorted(names)]
 
 
 def _has_own_protocol(proxy: NodeService, stored: Mapping[tuple[str, str], c.ConfigEntry]) -> bool:
-    """Agents copy the protocol of the entries into the catalog, so only another one is certainly its own."""
+    """Returns True if the registration sets its own protocol.
+
+    Agents copy the protocol of the entries into the catalog, so only a different value proves that.
+    """
     request = ServiceConfigRequest(name=proxy.proxy.destination_service_name)
     central = resolve(request, lambda kind, name: stored.get((kind, go_lower(name))))
     registered = (proxy.proxy.config or {}).get("protocol")

@@ -28,7 +28,7 @@ BYTES_MAX = 64 << 20
 EARLIER_MAX = 16
 """The number of promotions that a `SharedPrefix` records."""
 PAST_COPIES_MAX = 4 * SHARES_MAX
-"""The keys of a copy that was released before so many others count as local ones."""
+"""The number of released prefixes whose provenance is kept. The keys of older ones count as local keys."""
 
 
 class KeysVersion(GoStruct, frozen=True, gc=False):
@@ -47,7 +47,7 @@ class KeysVersion(GoStruct, frozen=True, gc=False):
         return self.primary, self.epoch
 
     def precedes(self, start: KeysVersion) -> bool:
-        """Returns True if a copy of `start` lacks none of the changes that this version has."""
+        """Returns True if `start` includes all changes of this version."""
         if self.term != start.term:
             return False
         ours = self.generation, self.index
@@ -58,14 +58,14 @@ class KeysVersion(GoStruct, frozen=True, gc=False):
 
 
 class Provenance(GoStruct, frozen=True, gc=False):
-    """States that the keys under a prefix have been those of a version in this datacenter."""
+    """Records which version of the keys under a prefix this datacenter has held."""
 
     prefix: str = ""
     version: KeysVersion = KeysVersion()
     local_index: Uint64 = 0
     """A key with at most this modify index is still as it was copied. It is 0 unless this was a copy."""
     former_primaries: list[str] | None = None
-    """If these were the originals: that field of their record."""
+    """The `former_primaries` of the prefix's record, if this datacenter held the originals."""
 
 
 class SharedPrefix(GoStruct, frozen=True, gc=False):
@@ -87,7 +87,7 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
     ancestors: Annotated[list[Provenance] | None, Capability.KEY_PROVENANCE] = None
     """The copies from earlier primaries that were under other prefixes when this one was first shared."""
     replaces_promoted: Annotated[bool, Capability.KEY_PROVENANCE] = False
-    """True if an edit has made this prefix out of one that `has_changed_primary`."""
+    """True if this prefix has replaced an overlapping one that an earlier primary began to share."""
 
     @property
     def has_changed_primary(self) -> bool:

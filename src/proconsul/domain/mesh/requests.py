@@ -21,7 +21,7 @@ class ConfigEntryQuery(QueryOptions, frozen=True, gc=False):
     name: str = ""
     datacenter: str = ""
     capabilities: str | UnsetType = UNSET
-    """Only ours: what the caller can read, as in the tag `caps`. Without it, it gets the least."""
+    """Only ours: what the caller can read, as in the tag `caps`. Without it, the caller is `OUTDATED`."""
 
 
 def entry_query(kind: str, name: str = "", **options: Any) -> ConfigEntryQuery:

@@ -12,8 +12,8 @@ prefix, and at which of its own indexes. That stays true after the sharing has e
     was written at the site, or is locked there                    it is kept: `keys-conflict`
 
 For example, a shop copies `prices/eu/` up to its index 70, and writes `prices/us/tea` at 75. The entry is
-then widened to `prices/`. All keys under `prices/eu/` go on following, and only the tea is in the way.
-The other keys under `prices/` arrive once the tea is deleted.
+then widened to `prices/`. All keys under `prices/eu/` go on following, and only that key is a conflict.
+The other keys under `prices/` arrive once it is deleted.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class KeyObstacles(Struct, frozen=True):
     local: Set[str]
     """All others."""
     free_parts: list[str]
-    """The prefixes that can follow: the whole one if there is no obstacle, and otherwise those of its present
-    and past copies that have none. They do not overlap."""
+    """The disjoint prefixes that can be replicated. Without an obstacle, that is the whole prefix. Otherwise
+    they are the parts that were copied before and contain no obstacle."""
 
     @property
     def keys(self) -> Set[str]:

@@ -29,8 +29,8 @@ def restore(
     """
     if declared.has_only_names and not _exists(machine, declared):
         raise CommandError(
-            "No invitation has shown its options, so this machine has got only its name. Only `federation"
-            " invite -replace` shows them, as far as they are remembered then. If you know this service,"
+            "No invitation has shown its options, so this machine received only its name. Options are"
+            " passed on only by `federation invite -replace`. If you know this service,"
             f" add it with {machine.command(f'services add {declared.name}')} and its options"
         )
     needed = sorted(ESSENTIAL.intersection(declared.omitted))

@@ -24,7 +24,7 @@ POLL_S = 0.1
 RENEW_AFTER_S = 1.5
 WAIT_S = 10.0
 REPEAT_AFTER_S = 60.0
-"""After a wait in vain, calls fail immediately until this time, and request no further leaf."""
+"""After a failed wait, calls fail immediately and request no leaf until this long after the wait began."""
 REFUSED = (
     "the mesh gateway does not admit this machine's address. It admits an enrolled machine with a leaf at the"
     " address of its node, if the gateway and the servers are later than 0.3.0. For any other caller, list"

@@ -109,7 +109,7 @@ class MeshDialer:
         raise DialError(reason, route)
 
     async def _dial_own_gateway(self, route: DialRoute, address: Address) -> PushStream:
-        """A refusal looks like any closed connection, so we ask at first, and after each failure."""
+        """A refusal looks like any closed connection, so we probe at first and after each failure."""
         if address not in self._probed:
             await self._admission.wait(address)
             self._probed.add(address)

@@ -143,7 +143,7 @@ class SingleCall:
         if not data and (cause := await self._cause(route, has_answered=True)):
             raise CommandError(f"Cannot reach {_name(route)}: {cause}")
         is_suspect = self._opening.is_other_protocol and is_http_response(data)
-        if is_suspect and (mismatch := await self._mismatch(route, has_sent_http=True)):
+        if is_suspect and (mismatch := await self._mismatch(route, got_http_response=True)):
             raise CommandError(f"Cannot reach {_name(route)}: {mismatch.reason}")
         return data
 
@@ -161,11 +161,13 @@ class SingleCall:
             _ = scope.spawn("protocol", explain())
             return await stream.read()
 
-    async def _mismatch(self, route: DialRoute, *, has_sent_http: bool = False) -> Refusal | None:
+    async def _mismatch(
+        self, route: DialRoute, *, got_http_response: bool = False
+    ) -> Refusal | None:
         """Returns a diagnosis if the called sidecars take only HTTP.
 
-        Their own datacenter decides, because a branch may have chosen another protocol. Our entries count
-        only if it shows no instance, and the called side `has_sent_http`.
+        Their own datacenter decides, because a branch may have chosen another protocol. Our own entries
+        are used only if that datacenter lists no instance, and the response was HTTP.
         """
         protocols = list[str]()
         instances = calls.health.connect(
@@ -175,7 +177,7 @@ class SingleCall:
             async with asyncio.timeout(DIAGNOSIS_S):
                 entries = await self._agent.execute(instances)
             protocols += (Settings(row.service.proxy.config).text("protocol") for row in entries)
-        if has_sent_http and not protocols:
+        if got_http_response and not protocols:
             with suppress(ApiError):
                 ours = await self._agent.execute(
                     calls.mesh.discovery_chain(route.service, stale=True)

@@ -58,7 +58,10 @@ def _active_node(context: ServerContext, record: Membership, enrolment_id: str) 
 
 
 def _is_for_registered_proxy(context: ServerContext, node: str, service: str) -> bool:
-    """A mesh gateway is no caller, so its own leaf admits nobody, and it covers no other leaf."""
+    """Returns True if the node has a registered proxy, or the leaf is its mesh gateway's own.
+
+    A mesh gateway does not count as a proxy for other leaves, since it makes no calls.
+    """
     found = context.store.catalog.node_services(node).value
     proxies = (row for row in ((found and found.services) or {}).values() if row.kind)
     return any(row.kind != MESH_GATEWAY or row.service == service for row in proxies)

@@ -89,7 +89,7 @@ class Directories:
                 return False
             # From here on, the command's conditions ensure that these checks saw what it replaces.
             changes = await run_steps(
-                map_rows(changes, lambda change: self._completed(change, call.authorizer))
+                map_rows(changes, lambda change: self._rechecked(change, call.authorizer))
             )
             command = replace(request, next_revision=uuid.uuid4().hex, changes=tuple(changes))
             is_applied = await self._commit(command)
@@ -127,8 +127,11 @@ class Directories:
         if change.entry is not None:
             admission.require_spellings(store, entry, authorizer)
 
-    def _completed(self, change: TransactionChange, authorizer: Authorizer) -> TransactionChange:
-        """Repeats what depends on the stored entry, now that no other write to it is in flight."""
+    def _rechecked(self, change: TransactionChange, authorizer: Authorizer) -> TransactionChange:
+        """Repeats the checks that read the stored entry, now that no other write to it is in flight.
+
+        Returns the change with the fields that it keeps from that entry.
+        """
         with _naming(change):
             self._authorize(change, authorizer)
             if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:

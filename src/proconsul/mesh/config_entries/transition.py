@@ -17,9 +17,8 @@ from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import EntryKey, Tables, entry_key
 
-EntryKey: TypeAlias = tuple[str, str]
 EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
 EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
 

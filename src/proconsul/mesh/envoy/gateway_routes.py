@@ -202,7 +202,7 @@ def route_listeners(
         chains.append(sni_chain(name, remote, *guarded(PROXY_CALLERS, by_name, proxy)))
     if banner is not None:
         chains += _banner_chains(*banner, has_relays=any(route.check_name for route in routes))
-    # Other options would replace the listener of a running gateway, and cut its calls (ADR 82).
+    # Without a splicer they stay empty: changing them would replace a running listener, and cut its calls.
     options = [*clusters.wan_options(), tunnels.short_send_queue()] if has_splicer else ()
     return listeners.gateway_listeners(binds, "mesh_gateway", chains, options)
 

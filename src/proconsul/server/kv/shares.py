@@ -73,7 +73,7 @@ class CopyCommand:
             self.is_applied = await context.apply(MessageType.KEY_COPY, part) is True
 
     async def _keep_provenance(self, context: ServerContext) -> None:
-        """It is written first, because it is true whether or not the command is then applied."""
+        """Stores the provenance of the released prefixes first. It stays correct if the command fails."""
         records = context.store.tables.shared_prefixes
         released = {row.prefix for row in self.prefixes if not row.record}
         if ended := [records[prefix] for prefix in sorted(released & records.keys())]:

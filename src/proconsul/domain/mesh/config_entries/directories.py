@@ -1,7 +1,7 @@
 """What the servers remember of each directory that `config apply` has applied (ADR 85).
 
-A record is to a directory what its state is to Terraform. Servers only store the digests in it: the command
-computes and compares them. Records are portable, so Consul and older releases keep them without reading them.
+A record has the role of Terraform's state file. The command computes and compares its digests, and the
+servers merely store them. Records are portable, so Consul and older releases keep them without reading them.
 """
 
 from __future__ import annotations

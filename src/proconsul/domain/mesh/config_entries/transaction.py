@@ -62,7 +62,7 @@ class TransactionChange(GoStruct, frozen=True, gc=False):
         if self.op not in (c.UPSERT, c.DELETE, KEEP):
             yield f"Op must be {c.UPSERT}, {c.DELETE} or {KEEP}"
         if (self.op == c.UPSERT) != (self.entry is not None):
-            yield f"exactly the Op {c.UPSERT} needs an Entry"
+            yield f"Entry is required with the Op {c.UPSERT}, and not allowed with any other"
         for part in (self.entry, self.claim):
             if part is not None and (part.kind, part.name) != (self.kind, self.name):
                 yield "its Entry and its Claim must have the same Kind and Name"

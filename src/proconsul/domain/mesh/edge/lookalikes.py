@@ -54,7 +54,7 @@ class _Rule(NamedTuple):
         )
 
     def overlaps(self, other: _Rule) -> bool:
-        """Unrelated paths do not, because no rule takes a request that leaves its path by `..`."""
+        """Returns True if one path begins with the other. No rule takes a request that leaves it by `..`."""
         return other.start.startswith(self.start) or self.start.startswith(other.start)
 
 

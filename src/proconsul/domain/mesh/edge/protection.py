@@ -117,7 +117,7 @@ def demanding_nodes(
 ) -> set[str]:
     """Returns the keys of the resolvers that a rule must not use while no authorizer exists.
 
-    They lead to a service for which another rule demands one. Otherwise the rule asks it anyway.
+    They lead to a service for which another rule demands one. If one exists, the rule asks it anyway.
     """
     return {
         key
@@ -184,12 +184,6 @@ def describe_block(
         for reason in forbidden_nodes(candidate, chain, protected).values():
             return f"responds with 500 to some or all requests for {backend}: {reason}"
     return None
-
-
-def lacks_protection(candidate: Candidate, other: Candidate) -> bool:
-    """Returns True if a rule lacks the JWT of another, or skips the authorizer that the other asks."""
-    is_bypassed = candidate.skips_authorizer and not other.skips_authorizer
-    return is_bypassed or token_of(other) not in ("", token_of(candidate))
 
 
 def token_of(candidate: Candidate) -> str:

@@ -101,6 +101,11 @@ def with_disconnect(meta: Mapping[str, str], request: Disconnect) -> dict[str, s
     return kept | _stored(replace(request, generation=generation))
 
 
+def disconnect_notes(meta: Mapping[str, str] | None) -> dict[str, str]:
+    """Returns the part of `meta` that holds the well-formed requests."""
+    return {key: value for row in _requests(meta).values() for key, value in _stored(row).items()}
+
+
 def disconnects_for_branch(
     meta: Mapping[str, str] | None, other_branches: Set[str]
 ) -> dict[str, str]:
@@ -111,7 +116,7 @@ def disconnects_for_branch(
     says which of the named datacenters are branches.
     """
     requests = _requests(meta).values()
-    notes = {key: value for row in requests for key, value in _stored(row).items()}
+    notes = disconnect_notes(meta)
     if named := {row.datacenter for row in requests} & other_branches:
         notes[_BRANCHES_KEY] = ",".join(sorted(named))
     return notes

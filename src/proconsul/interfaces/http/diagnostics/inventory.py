@@ -14,7 +14,7 @@ from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.collector import collect
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.impact import impact as find_impact
-from proconsul.diagnostics.inventory.protocols import protocol_followers
+from proconsul.diagnostics.inventory.protocols import inheriting_services
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import UnknownPartError
 from proconsul.diagnostics.inventory.what_if import what_if as predict
@@ -49,7 +49,7 @@ async def protocols(api: HttpApi, req: ApiRequest) -> Response:
     if not authorizer.service_read_any():
         raise PermissionDeniedError('the token needs service_prefix "" { policy = "read" }')
     async with api.inventories.slot():
-        report = await protocol_followers(InventoryClient(api.agent.rpc, api.token(req)))
+        report = await inheriting_services(InventoryClient(api.agent.rpc, api.token(req)))
     return api.json(req, report_as_rows(report))
 
 

@@ -137,7 +137,7 @@ OPERATIONS = (
         ),
         needs=[],
         acl_note="It lists only the services that the token may read.",
-        returns=Deferred("proconsul.diagnostics.inventory.protocols", "ProtocolFollowers"),
+        returns=Deferred("proconsul.diagnostics.inventory.protocols", "InheritingServices"),
     ),
     ApiOperation(
         id="mesh.discovery_chain",
