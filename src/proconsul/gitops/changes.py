@@ -175,12 +175,9 @@ def _conflict(seen: EntryClaim | None, own_part: EntryVersion | None, ownership:
     if seen is None or not seen.digest:
         if own_part is None:
             return ""
-        generator = generated.generator_of(own_part)
-        return (
-            f"is managed by {generator}"
-            if generator
-            else "already exists, and was not written from this directory"
-        )
+        if generator := generated.generator_of(own_part):
+            return f"is managed by {generator}"
+        return "already exists, and was not written from this directory"
     if seen.digest == UNKNOWN_DIGEST:
         return (
             f"{'differs' if own_part else 'is missing'}, and no version of it has been recorded yet"

@@ -78,7 +78,7 @@ def commit(
     try:
         return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
     except ApiError as error:
-        if error.status == _TOO_LARGE or "too large" in str(error):
+        if error.status == _TOO_LARGE:
             raise CommandError(
                 f"Nothing was changed, because {len(changes)} changes are too large for one"
                 f" transaction: {error}\nAdd the files in several steps"

@@ -20,10 +20,10 @@ class DiscoveryChainResult(GoStruct, frozen=True):
 class DirectoryChange(GoStruct, frozen=True):
     """What a transaction does to one config entry."""
 
-    op: str
+    op: str = ""
     """`upsert`, `delete`, or `keep` to change only the claim."""
-    kind: str
-    name: str
+    kind: str = ""
+    name: str = ""
     index: Uint64 = 0
     """The entry must have this `ModifyIndex`. 0 means that it must not exist."""
     owner: str = ""
@@ -37,7 +37,7 @@ class DirectoryChange(GoStruct, frozen=True):
 class DirectoryTransaction(GoStruct, frozen=True):
     """All changes of one directory."""
 
-    directory: str
+    directory: str = ""
     revision: str = ""
     """The directory's record must have this revision. "" means that it must not exist."""
     changes: list[DirectoryChange] | None = None
