@@ -11,7 +11,7 @@ from tests.support.histories.attacker import Attacker, damage, lay_bait
 from tests.support.histories.generator import HOSTILE, History
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.histories.operator import Operator
-from tests.support.histories.refusals import precondition
+from tests.support.histories.preconditions import precondition
 from tests.support.histories.steps import Steps
 from tests.support.simulation import intruder, secrets
 from tests.support.simulation.forgery import Forger

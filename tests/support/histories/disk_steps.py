@@ -10,8 +10,8 @@ from proconsul.pki.agent_proofs import claims_of
 from proconsul.util.defaults import AGENT_CERT_FILE
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.preconditions import precondition
 from tests.support.histories.recoveries import recover_quorum, recover_together, restore, roots_of
-from tests.support.histories.refusals import precondition
 from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.safety import require

@@ -1,7 +1,7 @@
 """Turns a seed into a history. A history is plain text, so that it can be edited, shrunk and kept as a test.
 
-Each step names a method of `Sites`, `Branches`, `Steps`, `DiskSteps` or `InnocentEvents`, and its arguments.
-Two operators act at once if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
+Each step names a method of `Sites`, `Branches`, `Steps`, `DiskSteps`, `InnocentEvents` or `Model`, and its
+arguments. Two operators act at once if " & " joins their steps. The machines of dc1 are a1, a2, ..., those of
 dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator does not know whether a step
 will succeed, so later ones may be refused or have no effect.
 """
@@ -17,6 +17,8 @@ from tests.support.histories.innocent_generator import (
     INNOCENT_SEEDS,
     innocent_steps,
 )
+from tests.support.histories.intent.generator import INTENT_LAYOUTS, INTENT_SEEDS, intent_steps
+from tests.support.histories.intent.model import Model, Site
 
 SHAPES = {
     "single": ("server,gateway",),
@@ -122,6 +124,8 @@ class History:
 
     def with_random_features(self) -> History:
         """Returns the same steps with features that follow from the seed. Each has a chance of one half."""
+        if self.seed in INTENT_SEEDS:  # The model does not know their entries.
+            return self
         names = (name for name, option in OPTIONS.items() if not option.is_layout)
         drawn = (name for name in names if random.Random(f"{self.seed} {name}").random() < 0.5)
         return replace(self, features=tuple(drawn))
@@ -144,6 +148,20 @@ class History:
         """Returns those of `SITE_OPTIONS` with which a datacenter is invited, as flags."""
         return " ".join(f"-{kind}" for kind in SITE_OPTIONS if datacenter in self.declared(kind))
 
+    def model(self) -> Model:
+        """Returns a model of the operator's intent for this layout, before the first step."""
+        return Model(
+            [
+                Site(
+                    name,
+                    is_branch=name in self.declared("branch"),
+                    is_relay=name in self.declared("relay"),
+                    has_client="client" in roles.values(),
+                )
+                for name, roles in self.layout().items()
+            ]
+        )
+
 
 def datacenter_of(machine: str) -> str:
     return f"dc{'abcd'.index(machine[0]) + 1}"
@@ -155,6 +173,10 @@ def generate(seed: int, length: int = 12) -> History:
         (layout,) = rng.choices(list(INNOCENT_LAYOUTS), list(INNOCENT_LAYOUTS.values()))
         start = History(seed, tuple(layout.split()), ())
         return replace(start, steps=innocent_steps(rng, start.layout())[:length])
+    if seed in INTENT_SEEDS:
+        (layout,) = rng.choices(list(INTENT_LAYOUTS), list(INTENT_LAYOUTS.values()))
+        start = History(seed, tuple(layout.split()), ())
+        return replace(start, steps=intent_steps(rng, start.model()))
     shapes = tuple(rng.choices(list(SHAPES), (3, 3, 3, 2, 1), k=rng.choice((2, 2, 3))))
     weights = WEIGHTS | (LATER_WEIGHTS if seed >= LATER_SEEDS else {})
     if seed >= RELAY_SEEDS:

@@ -15,7 +15,7 @@ from tests.support.histories import invariants
 from tests.support.histories.copies import raft_of
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.optional import OptionalFeatures
-from tests.support.histories.refusals import precondition
+from tests.support.histories.preconditions import precondition
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 from tests.support.simulation.safety import require, without_retry

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.support.histories.attacker import BAIT
 from tests.support.histories.copies import Copies
 from tests.support.histories.generator import DATACENTERS, datacenter_of
-from tests.support.histories.refusals import precondition
+from tests.support.histories.preconditions import precondition
 from tests.support.histories.registers import Registers
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation

@@ -36,15 +36,6 @@ DISRUPTIVE = {
 """For `RECENT_S` after these, a request may meet a dead connection although the status is green."""
 
 
-class Impossible(Exception):
-    """A step cannot be attempted, as when its machine is gone. The product was not asked."""
-
-
-def precondition(condition: object, reason: str) -> None:
-    if not condition:
-        raise Impossible(reason)
-
-
 class Refusal(NamedTuple):
     circumstance: str
     """What the model must know before the step: a fact, or the kind of a step whose effect lasts."""

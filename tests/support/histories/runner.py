@@ -16,11 +16,14 @@ from tests.support.histories.disk_steps import DiskSteps
 from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, SITE_SEEDS, History
 from tests.support.histories.innocent import InnocentEvents
 from tests.support.histories.innocent_generator import INNOCENT_SEEDS
+from tests.support.histories.intent.checks import IntentChecks
+from tests.support.histories.intent.generator import INTENT_SEEDS
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
 from tests.support.histories.optional import OptionalFeatures
 from tests.support.histories.outcome import Outcome
-from tests.support.histories.refusals import Circumstances, Impossible, is_expected
+from tests.support.histories.preconditions import Impossible
+from tests.support.histories.refusals import Circumstances, is_expected
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.sites import Sites
 from tests.support.histories.steps import Steps
@@ -46,16 +49,11 @@ def play(history: History) -> Outcome:
         federation.options = history.features
         run = _Run(federation, outcome)
         try:
-            run.build()
-            if history.seed in INNOCENT_SEEDS:
-                run.play_without_remedies()
+            run.build_datacenters()
+            if history.seed in INTENT_SEEDS:
+                run.play_against_intent()
             else:
-                for step in history.steps:
-                    run.take(step)
-                run.follow_remedies()
-            run.finish()
-            if history.seed >= RELAY_SEEDS:
-                run.repair_last_links()
+                run.play_under_load()
             run.verify()
         except (AssertionError, SafetyViolation) as error:
             run.failures.append(str(error) or repr(error))
@@ -99,7 +97,8 @@ class _Run:
             else None
         )
         is_innocent = outcome.history.seed in INNOCENT_SEEDS
-        has_branches = outcome.history.declared("branch") and not (has_sites or is_innocent)
+        is_honest = has_sites or is_innocent or outcome.history.seed in INTENT_SEEDS
+        has_branches = outcome.history.declared("branch") and not is_honest
         self._branches = (
             Branches(outcome.history, self._ledger, self._operator) if has_branches else None
         )
@@ -138,8 +137,8 @@ class _Run:
         log.info("==== %s", text)
         self._outcome.transcript.append(f"{self._federation.now:8.3f} {text}")
 
-    def build(self) -> None:
-        """Each datacenter gets two snapshots: from before the next one joined, and with all services."""
+    def build_datacenters(self) -> None:
+        """Each datacenter gets a snapshot from before the next one joined."""
         history = self._outcome.history
         federation = self._federation
         relays = []
@@ -160,6 +159,45 @@ class _Run:
             if datacenter in history.declared("relay"):
                 relays.append(datacenter)
                 self._steps.relays(*relays)
+
+    def play_against_intent(self) -> None:
+        """Compares the federation with the model after each step that has a pause, and at the end."""
+        history = self._outcome.history
+        checks = IntentChecks(self._federation, self._steps, history.model(), history.seed)
+        for step in history.steps:
+            self._note(step)
+            kind, *arguments, pause_s = step.split()
+            try:
+                if refusal := checks.take(kind, *arguments):
+                    self._outcome.refused += 1
+                    self._note(f"    refused: {' '.join(refusal.split()):.200}")
+            except Impossible as reason:
+                self._outcome.impossible += 1
+                self._note(f"    impossible: {reason}")
+            if float(pause_s):
+                self._federation.sleep(float(pause_s))
+                checks.compare()
+        self._federation.sleep(SPREAD_S)
+        checks.compare(is_last=True)
+        self._outcome.counts |= checks.counts
+
+    def play_under_load(self) -> None:
+        """Takes all steps while clients work, and checks the federation once it has healed."""
+        history = self._outcome.history
+        self._start_clients()
+        if history.seed in INNOCENT_SEEDS:
+            self.play_without_remedies()
+        else:
+            for step in history.steps:
+                self.take(step)
+            self.follow_remedies()
+        self.finish()
+        if history.seed >= RELAY_SEEDS:
+            self.repair_last_links()
+
+    def _start_clients(self) -> None:
+        """Each datacenter gets its services, and a second snapshot that has them."""
+        history = self._outcome.history
         self._operator.deploy_services()
         self._optional.converge()
         self._ledger.set_intention()

@@ -13,7 +13,7 @@ from tests.support.histories.copies import raft_of
 from tests.support.histories.generator import History, datacenter_of
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.operator import Operator
-from tests.support.histories.refusals import Impossible, precondition
+from tests.support.histories.preconditions import Impossible, precondition
 from tests.support.histories.steps import Steps
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.pruning import prune, record_of

@@ -8,8 +8,8 @@ from proconsul.pki.agent_ca import new_key
 from tests.support.histories.generator import datacenter_of
 from tests.support.histories.ledger import Expulsion, Ledger
 from tests.support.histories.operator import Operator
+from tests.support.histories.preconditions import precondition
 from tests.support.histories.recoveries import restore
-from tests.support.histories.refusals import precondition
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief

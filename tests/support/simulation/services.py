@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Sequence
 
 from proconsul.net import tcp
+from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation.kernel import Process
 from tests.support.simulation.machine import Machine
@@ -53,7 +54,7 @@ class Service:
     async def call(self, other: Service, upstream: str = "") -> bool:
         """Makes one call from the running process, and returns True if it reaches `other`."""
         other.listen()
-        address = "127.0.0.1", self._port(upstream or other.label)
+        address = self.upstream_address(upstream or other.label)
         try:
             async with asyncio.timeout(15) as timeout:
                 stream = await tcp.connect(address, timeout.when())
@@ -61,6 +62,10 @@ class Service:
                 return await stream.read() == other.response
         except (ProconsulError, TimeoutError):
             return False
+
+    def upstream_address(self, upstream: str) -> Address:
+        """Returns where the application reaches one of its upstreams."""
+        return "127.0.0.1", self._port(upstream)
 
     def _port(self, upstream: str = "") -> int:
         return 22000 + zlib.crc32(f"{self.name}>{upstream}".encode()) % 10000

@@ -1,0 +1,191 @@
+"""Takes each step in the model and in the federation, and compares the two.
+
+Calls and open connections pass through the sidecars and gateways, so each is decided by the resources that
+the called site's proxies have. Keys and tokens are read in each site.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from collections import Counter
+from typing import Any
+
+from proconsul.net import tcp
+from proconsul.util.errors import ProconsulError
+from tests.support.histories.intent.commands import KINDS, Commands, document_of
+from tests.support.histories.intent.model import Model, Route
+from tests.support.histories.intent.policy import MESH, Refused
+from tests.support.histories.steps import Steps
+from tests.support.simulation import shared_keys
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.kernel import Process
+from tests.support.simulation.safety import require
+from tests.support.simulation.services import Service
+
+EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant")
+"""After these steps, the federation has `RECOVERY_S` to agree with the model. After others it has one try."""
+RECOVERY_S = 120
+SAMPLES = 3
+"""How many calls are repeated after a step that should not have changed their outcome."""
+CALL_S = 15
+
+
+class _Call:
+    """A connection from an application to its upstream."""
+
+    def __init__(self, caller: Service, called: Service) -> None:
+        called.listen()
+        self._process = Process(caller.machine)
+        self._address = caller.upstream_address(called.label)
+        self._response = called.response
+        self._stream: Any = None
+
+    def exchange(self) -> asyncio.Task[bool]:
+        """Starts a request, and connects for the first one. The result is True if the service responds."""
+        return self._process.create_task(self._exchange())
+
+    async def _exchange(self) -> bool:
+        try:
+            async with asyncio.timeout(CALL_S) as timeout:
+                self._stream = self._stream or await tcp.connect(self._address, timeout.when())
+                await self._stream.write(b"hello")
+                return await self._stream.read() == self._response
+        except (ProconsulError, TimeoutError):
+            return False
+
+    def close(self) -> None:
+        self._process.kill()
+
+
+def _essentials(document: dict[str, Any]) -> object:
+    """Returns what the model knows of an entry. It is false for a `mesh` that only stores disconnects."""
+    if document["Kind"] == MESH:
+        return (document.get("TransparentProxy") or {}).get("MeshDestinationsOnly")
+    if sources := document.get("Sources"):
+        return sorted((row.get("Datacenter", ""), row["Name"], row["Action"]) for row in sources)
+    switches = [name for name in ("AllBranches", "OverwriteLocalKeys") if document.get(name)]
+    return document["Prefix"], sorted(document.get("Datacenters") or ()), switches
+
+
+def _by_name(documents: list[Any]) -> dict[str, object]:
+    return {row.get("Name") or MESH: known for row in documents if (known := _essentials(row))}
+
+
+class IntentChecks:
+    def __init__(self, federation: Federation, steps: Steps, model: Model, seed: int) -> None:
+        self._federation = federation
+        self._model = model
+        self._commands = Commands(federation, steps, model)
+        self._rng = random.Random(seed)
+        self._open: dict[Route, _Call] = {}
+        self._refused: set[Route] = set()
+        """The calls that were seen to fail, and have been denied ever since."""
+        self._is_recovering = True
+        self.counts = Counter[str]()
+
+    def take(self, kind: str, *arguments: str) -> str:
+        """Returns the output of a command that has rightly failed, or "". Raises `Impossible`."""
+        try:
+            self._model.take(kind, *arguments)
+            refusal = None
+        except Refused as expected:
+            refusal = str(expected)
+        result = getattr(self._commands, kind)(*arguments)
+        self._is_recovering |= kind in EVENTS
+        if refusal is None:
+            assert result, (
+                f"{kind} should succeed, but exits with {result.status}:\n{result.output}"
+            )
+            return ""
+        assert not result, f"{kind} should fail, but succeeds:\n{result.output}"
+        is_expected = re.search(refusal, result.output) if refusal else result.status == 1
+        assert is_expected, f"{kind} should fail with {refusal!r}, but says:\n{result.output}"
+        return result.output
+
+    def compare(self, *, is_last: bool = False) -> None:
+        """Raises `AssertionError` or `SafetyViolation` unless the federation is as the model says."""
+        if self._is_recovering or is_last:
+            self._refused.clear()
+        samples = len(list(self._model.routes())) if is_last else SAMPLES
+
+        def agrees() -> bool:
+            self._entries_agree()
+            self._sites_agree()
+            self._connections_agree()
+            self._calls_agree(samples)
+            return True
+
+        if self._is_recovering:
+            self._federation.until(agrees, RECOVERY_S)
+        else:
+            agrees()
+        self._is_recovering = False
+        for route, connection in self._model.connections.items():
+            connection.may_end &= bool(self._model.sites[route.target].absence)
+
+    def _entries_agree(self) -> None:
+        primary = self._federation.server()
+        live = _by_name([row for kind in KINDS for row in primary.get(f"/v1/config/{kind}")])
+        meant = _by_name([document_of(*entry) for entry in self._model.policy.entries.items()])
+        assert live == meant, f"the primary has the entries {live}, and not {meant}"
+
+    def _sites_agree(self) -> None:
+        for site in self._model.sites.values():
+            if site.absence == "off":
+                continue
+            server = self._federation.server(site.name)
+            keys = shared_keys.keys_at(server)
+            assert keys == site.keys.values, f"{site.name} has {keys}, and not {site.keys.values}"
+            for name, token in self._commands.tokens.items():
+                secret = self._federation.secret_in(site.name, token["SecretID"])
+                status = server.http("GET", "/v1/kv/absent", token=secret).status
+                expected = 404 if name in site.policy.tokens else 403
+                assert status == expected, f"{site.name} responds to the token {name} with {status}"
+
+    def _exchange(self, calls: dict[Route, _Call]) -> dict[Route, bool]:
+        tasks = {route: call.exchange() for route, call in calls.items()}
+        kernel = self._federation.network.kernel
+        kernel.run(CALL_S + 1, lambda: all(task.done() for task in tasks.values()))
+        return {route: task.result() for route, task in tasks.items()}
+
+    def _connections_agree(self) -> None:
+        connections = self._model.connections
+        for route in self._open.keys() - connections.keys():
+            self._open.pop(route).close()
+        for route, is_open in self._exchange(self._open).items():
+            connection = connections[route]
+            if is_open:
+                reason = connection.must_end
+                assert not reason, f"the connection from {route} is still open, although {reason}"
+                self.counts["stayed open"] += 1
+                continue
+            is_due = connection.must_end or connection.may_end
+            require(is_due, f"the connection from {route} has ended, although nothing forbids it")
+            self.counts["ended"] += 1
+            self._open.pop(route).close()
+            del connections[route]
+
+    def _calls_agree(self, samples: int) -> None:
+        """Tries the calls whose outcome is not known yet, and a sample of all. Those that pass stay open."""
+        model = self._model
+        services = self._commands.services
+        routes = list(model.routes())
+        self._refused = {route for route in self._refused if not model.passes(route)}
+        unknown = [r for r in routes if r not in (self._open if model.passes(r) else self._refused)]
+        chosen = dict.fromkeys(unknown + self._rng.sample(routes, min(samples, len(routes))))
+        calls = {route: _Call(services[route[:2]], services[route[2:]]) for route in chosen}
+        wrong = []
+        for route, has_passed in self._exchange(calls).items():
+            self.counts["passed" if has_passed else "denied"] += 1
+            if has_passed != model.passes(route):
+                wrong.append(f"{route} {'passes' if has_passed else 'fails'}")
+            elif not has_passed:
+                self._refused.add(route)
+            elif route not in self._open:
+                self._open[route] = calls.pop(route)
+                model.note_opened(route)
+        for call in calls.values():
+            call.close()
+        assert not wrong, f"against the operator's intent, the call from {', and '.join(wrong)}"

@@ -1,0 +1,257 @@
+"""Draws the steps of these histories. It takes each in a model, so that the next one fits the state."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from itertools import count
+
+from tests.support.histories.intent.model import DIRECTORIES, SERVICES, Model, Route
+from tests.support.histories.intent.policy import DESTINATIONS, MESH, SHARES, Content, Refused
+from tests.support.histories.preconditions import Impossible
+
+INTENT_SEEDS = range(500_000, 600_000)
+INTENT_LAYOUTS = {
+    "single:relay client:relay single:branch:outbound-only:often-offline": 3,
+    "client:relay single:relay single:branch": 2,
+    "single:relay single:relay client:branch:often-offline": 2,
+    "single:relay single:relay client:branch:outbound-only": 1,
+    "single:relay single:relay single:outbound-only:often-offline": 1,
+    "single:relay single:relay single:outbound-only single:branch": 1,
+    "single:relay single:relay single:branch single:branch:outbound-only": 1,
+}
+EPISODE_WEIGHTS = {
+    "commit": 6, "pipeline": 4, "export": 2, "by_hand": 3, "incident": 5, "disconnect": 3, "token": 1,
+    "share": 5, "price": 2, "local_key": 2, "withdrawal": 2, "revocation": 2, "replacement": 1,
+    "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3,
+}  # fmt: skip
+"""An episode is a method of `_Generator`, and has a few steps that belong together."""
+STEPS = 28
+SPREAD_S = 5
+"""A command has taken effect in all present sites after this time."""
+PREFIXES = ("prices/", "prices/eu/", "prices/us/")
+KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
+
+
+def intent_steps(rng: random.Random, model: Model, length: int = STEPS) -> tuple[str, ...]:
+    """Returns at least `length` steps, after which all sites are present. It changes `model`."""
+    generator = _Generator(rng, model)
+    generator.begin()
+    while len(generator.steps) < length:
+        (episode,) = rng.choices(list(EPISODE_WEIGHTS), list(EPISODE_WEIGHTS.values()))
+        with suppress(Impossible):
+            getattr(generator, episode)()
+    generator.end()
+    return tuple(generator.steps)
+
+
+def _fields(content: Content) -> list[str]:
+    return [f"{name}={value}" for name, value in content.items()]
+
+
+class _Generator:
+    def __init__(self, rng: random.Random, model: Model) -> None:
+        self._rng = rng
+        self._model = model
+        self._prices = map(str, count(1))
+        self.steps: list[str] = []
+
+    def _take(self, kind: str, *arguments: str, pause_s: int = SPREAD_S) -> bool:
+        """Adds a step, and returns False if its command must fail. Raises `Impossible`."""
+        try:
+            self._model.take(kind, *arguments)
+            succeeds = True
+        except Refused:
+            succeeds = False
+        self.steps.append(" ".join((kind, *arguments, f"+{pause_s}")))
+        return succeeds
+
+    def _happens(self, chance: float) -> bool:
+        return self._rng.random() < chance
+
+    def _site(self) -> str:
+        return self._rng.choice(list(self._model.sites))
+
+    def _at(self) -> str:
+        """Returns a site for a command. A few are tried in a branch, which must refuse them."""
+        present = [site for site in self._model.sites.values() if not site.absence]
+        return self._rng.choices(present, [0.1 if site.is_branch else 1 for site in present])[
+            0
+        ].name
+
+    def _route(self) -> Route:
+        """Returns a call, which usually passes."""
+        routes = list(self._model.routes())
+        return self._rng.choices(routes, [1 if self._model.passes(r) else 0.1 for r in routes])[0]
+
+    def _source(self, route: Route | None = None) -> str:
+        """Returns a source that admits the route's caller, or by default any caller."""
+        route = route or self._rng.choice(list(self._model.routes()))
+        is_branch = self._model.sites[route.origin].is_branch
+        places = [f"dc:{route.origin}/", *["branches:" if is_branch else ""] * 2]
+        return self._rng.choice(places) + ("*" if self._happens(0.25) else route.caller)
+
+    def _entry(self) -> str:
+        return self._rng.choices((*DESTINATIONS, *SHARES, MESH), (8, 4, 1, 2, 1, 1))[0]
+
+    def _edited(self, entry: str, content: Content) -> Content:
+        """Returns another content for an entry, or an empty one."""
+        rng = self._rng
+        if content and self._happens(0.2):
+            return {}
+        if entry == MESH:
+            return {"only": "yes"}
+        if entry in SHARES:
+            sites = "*", "*", "branches,dc2", "branches,dc2", "dc1,dc2", "dc3", "dc2,dc3"
+            share = {"prefix": rng.choice(PREFIXES), "to": rng.choice(sites)}
+            if content and self._happens(0.6):
+                share["to"] = content["to"]
+            return share | ({"overwrite": "yes"} if self._happens(0.15) else {})
+        if content and self._happens(0.35):
+            dropped = rng.choice(list(content))
+            return {source: action for source, action in content.items() if source != dropped}
+        return content | {self._source(): "deny" if self._happens(0.25) else "allow"}
+
+    def begin(self) -> None:
+        """Most calls pass, some keys are shared, and the primary has a snapshot."""
+        rng = self._rng
+        for key in KEYS:
+            self._take("put", "dc1", key, next(self._prices), pause_s=0)
+        sites = rng.choice(("*", "branches,dc2", "dc2,dc3"))
+        self._take(
+            "write", "dc1", "prices", f"prefix={rng.choice(PREFIXES)}", f"to={sites}", pause_s=0
+        )
+        sources = (place + rng.choice(("web", "web", "*")) for place in ("", "branches:"))
+        self._take("write", "dc1", "db", *(f"{source}=allow" for source in sources), pause_s=0)
+        self._take("export", "dc1", "ops", pause_s=0)
+        self._take("snapshot", "dc1")
+
+    def end(self) -> None:
+        for site in self._model.sites.values():
+            if site.absence:
+                self._take("come_back", site.name)
+
+    # -- directories
+
+    def commit(self) -> None:
+        """Somebody edits files, and the pipeline applies them."""
+        directory = self._rng.choice(DIRECTORIES)
+        files = self._model.directories[directory].files
+        for entry in dict.fromkeys(self._entry() for _ in range(self._rng.choice((1, 1, 2)))):
+            content = self._edited(entry, files.get(entry, {}))
+            self._take("edit", directory, entry, *_fields(content), pause_s=0)
+        self.pipeline(directory)
+
+    def pipeline(self, directory: str = "") -> None:
+        """After a conflict, somebody may overrule it, or take the live entries into the files."""
+        directory = directory or self._rng.choice(DIRECTORIES)
+        at = self._at()
+        flags = ["-prune"] * self._happens(0.6)
+        self._take("diff", at, directory, *flags, pause_s=0)
+        if self._take("apply", at, directory, *flags) or self._happens(0.3):
+            return
+        if self._happens(0.6):
+            self._take("apply", at, directory, *flags, "-force")
+        else:
+            self._take("export", at, directory, pause_s=0)
+
+    def export(self) -> None:
+        self._take("export", self._at(), self._rng.choices(DIRECTORIES, (4, 1))[0], pause_s=0)
+
+    def token(self) -> None:
+        directory = self._rng.choice(DIRECTORIES)
+        self._take("delete_token", self._at(), directory)
+        self._take("apply", self._at(), directory, "-prune", "-force", pause_s=0)
+        self._take("create_token", self._model.primary.name, directory)
+
+    # -- by hand
+
+    def by_hand(self) -> None:
+        entry = self._entry()
+        before = self._model.policy.entries.get(entry, {})
+        if entry in DESTINATIONS and self._happens(0.6):
+            self._take("allow", self._at(), self._source(), entry)
+            return
+        self._take("write", self._at(), entry, *_fields(self._edited(entry, before)))
+        if self._happens(0.3):
+            self._take("write", self._at(), entry, *_fields(before))
+
+    def incident(self) -> None:
+        """Somebody takes a caller's access away. The pipeline may run before that is undone."""
+        route = self._route()
+        actions = self._model.policy.entries.get(route.called, {})
+        is_deletion = bool(actions) and self._happens(0.5)
+        source = self._rng.choice(list(actions)) if is_deletion else self._source(route)
+        self._take("delete" if is_deletion else "deny", self._at(), source, route.called)
+        if self._happens(0.4):
+            self._take("disconnect", self._at(), source, route.called)
+        if self._happens(0.5):
+            self.pipeline(self._model.policy.owner_of(route.called) or "ops")
+        if self._happens(0.5):
+            self._take(actions.get(source, "delete"), self._at(), source, route.called)
+
+    def disconnect(self) -> None:
+        route = self._route()
+        destination = "*" if self._happens(0.2) else route.called
+        self._take("disconnect", self._at(), self._source(route), destination)
+
+    # -- keys
+
+    def share(self) -> None:
+        """An entry is edited while a price changes."""
+        entry = self._rng.choices(SHARES, (4, 1))[0]
+        content = self._edited(entry, self._model.policy.entries.get(entry, {}))
+        self._take("write", self._at(), entry, *_fields(content), pause_s=0)
+        self.price()
+
+    def price(self, at: str = "") -> None:
+        value = [] if self._happens(0.15) else [next(self._prices)]
+        self._take("put", at or self._model.primary.name, self._rng.choice(KEYS), *value)
+
+    def local_key(self) -> None:
+        self.price(self._site())
+
+    # -- machines
+
+    def withdrawal(self) -> None:
+        site = self._model.sites[self._site()]
+        if site.withdrawn:
+            self._take("grant", site.name, min(site.withdrawn))
+        else:
+            self._take("withdraw", site.name, self._rng.choice(SERVICES))
+
+    def revocation(self) -> None:
+        """The next such episode replaces the revoked machine."""
+        for site in self._model.sites.values():
+            if site.has_client:
+                self._take("replace" if site.is_revoked else "revoke", site.name)
+
+    def replacement(self) -> None:
+        self._take("replace", self._site())
+
+    # -- events
+
+    def absence(self) -> None:
+        site = self._model.sites[self._site()]
+        if site.absence:
+            self._take("come_back", site.name)
+        else:
+            self._take("leave", site.name, self._rng.choice(("off", "cut", "cut")))
+
+    def promotion(self) -> None:
+        """Somebody may go on writing prices in the former primary."""
+        former = self._model.primary.name
+        self._take(
+            "promote", "dc2" if former == "dc1" else "dc1", *["-force"] * self._happens(0.25)
+        )
+        if self._happens(0.6):
+            self.price(former)
+
+    def snapshot(self) -> None:
+        site = self._model.primary.name if self._happens(0.5) else self._site()
+        self._take("snapshot", site, pause_s=0)
+
+    def restore(self) -> None:
+        saved = [site for site in self._model.sites.values() if site.snapshots]
+        site = self._rng.choice(saved)
+        self._take("restore", site.name, str(self._rng.randrange(len(site.snapshots))))

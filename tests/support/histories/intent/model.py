@@ -1,0 +1,375 @@
+"""What the operator means by each step: who may call whom, which connections end, and who has which keys.
+
+A step raises `Refused` if its command must fail, and `Impossible` if the model does not cover it in the
+present state. In both cases it changes nothing. The argument `at` is the site where a command runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from dataclasses import dataclass, field
+from itertools import product
+from typing import NamedTuple
+
+from tests.support.histories.intent.keys import Keys
+from tests.support.histories.intent.policy import (
+    SHARES,
+    Caller,
+    Content,
+    Directory,
+    Disconnect,
+    Policy,
+    Refused,
+)
+from tests.support.histories.preconditions import precondition
+
+CALLS = (("web", "db"), ("vendor", "db"), ("vendor", "web"))
+"""The caller and the called service. Every site runs all three, and calls every site."""
+SERVICES = ("db", "web", "vendor")
+DIRECTORIES = ("ops", "team")
+ANY_OTHER = "other"
+"""A service that no intention names."""
+
+
+class Route(NamedTuple):
+    origin: str
+    caller: str
+    target: str
+    called: str
+
+    def __str__(self) -> str:
+        return f"{self.caller}.{self.origin} to {self.called}.{self.target}"
+
+
+@dataclass
+class Connection:
+    """An open connection. It must stay open unless a step has given a reason to end it."""
+
+    opened: int
+    """The number of the step after which it was opened."""
+    is_shared: bool
+    """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs (ADR 49)."""
+    may_end: bool = False
+    must_end: str = ""
+    """The reason."""
+
+
+@dataclass
+class Site:
+    name: str
+    is_branch: bool
+    is_relay: bool
+    has_client: bool
+    """True if its services run on a client machine, and not on its server."""
+    absence: str = ""
+    """It is "off", "cut" off, or present."""
+    policy: Policy = field(default_factory=Policy)
+    """The primary's policy when the site was last present."""
+    keys: Keys = field(default_factory=Keys)
+    withdrawn: set[str] = field(default_factory=set)
+    is_revoked: bool = False
+    expelled: set[str] = field(default_factory=set)
+    """The services that were withdrawn or revoked when the site was last present."""
+    snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
+
+
+def content_of(fields: tuple[str, ...]) -> Content:
+    """Parses words like "web=allow"."""
+    return dict(word.split("=") for word in fields)
+
+
+class Model:
+    def __init__(self, sites: list[Site]) -> None:
+        """The first site is the primary."""
+        self.sites = {site.name: site for site in sites}
+        self.primary = sites[0]
+        self.former_primaries: set[str] = set()
+        self.directories = {name: Directory(name, f"{name}0") for name in DIRECTORIES}
+        self.policy.tokens = {directory.token for directory in self.directories.values()}
+        self.connections: dict[Route, Connection] = {}
+        self.step = 0
+        self._spread()
+
+    @property
+    def policy(self) -> Policy:
+        return self.primary.policy
+
+    def take(self, kind: str, *arguments: str) -> None:
+        """Takes a step, and lets its effects reach all present sites."""
+        self.step += 1
+        getattr(self, kind)(*arguments)
+        self._spread()
+
+    # -- what is expected
+
+    def routes(self) -> Iterator[Route]:
+        """Yields the calls that the network can carry."""
+        for origin, target in product(self.sites.values(), repeat=2):
+            if not (origin.absence or target.absence) or (
+                origin is target and origin.absence == "cut"
+            ):
+                yield from (Route(origin.name, pair[0], target.name, pair[1]) for pair in CALLS)
+
+    def passes(self, route: Route) -> bool:
+        is_expelled = route.called in self.sites[route.target].expelled
+        return self._allows(route) and not (is_expelled or self._has_expelled_caller(route))
+
+    def note_opened(self, route: Route) -> None:
+        self.connections[route] = Connection(self.step, self._allows_any(route, (ANY_OTHER,)))
+
+    def _has_expelled_caller(self, route: Route) -> bool:
+        return route.caller in self.sites[route.origin].expelled
+
+    def _caller(self, route: Route) -> Caller:
+        is_branch = self.sites[route.origin].is_branch
+        return Caller(route.caller, route.origin, is_branch, route.origin == route.target)
+
+    def _allows(self, route: Route) -> bool:
+        return self.sites[route.target].policy.allows(self._caller(route), route.called)
+
+    def _allows_any(self, route: Route, services: tuple[str, ...]) -> bool:
+        """Returns True if one of the services may call from a site that shares the route's filter chain.
+
+        Each branch has chains of its own in the other sites. All remaining callers share theirs.
+        """
+        alike = [route._replace(origin=name) for name in self.sites]
+        unconfined = [other for other in alike if not self._caller(other).is_confined]
+        group = [route] if self._caller(route).is_confined else unconfined
+        return any(
+            self._allows(other._replace(caller=name)) for other in group for name in services
+        )
+
+    def _spread(self) -> None:
+        for site in self.sites.values():
+            if site.absence:
+                continue
+            site.expelled = set(SERVICES if site.is_revoked else site.withdrawn)
+            self._adopt(site, self.policy)
+            if site is not self.primary:
+                site.keys.follow(self.primary.keys, self._shares_with(site))
+        for route, connection in self.connections.items():
+            if self._has_expelled_caller(route):
+                connection.must_end = "its caller was withdrawn or revoked"
+            elif not (connection.is_shared or self._allows(route)):
+                connection.must_end = "its caller has lost its intention"
+            elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
+                connection.must_end = "all callers are denied"
+            connection.may_end |= not self.passes(route)
+
+    def _adopt(self, site: Site, policy: Policy) -> None:
+        for request in policy.disconnects - site.policy.disconnects:
+            self._disconnect(site, request)
+        site.policy = deepcopy(policy)
+
+    def _disconnect(self, site: Site, request: Disconnect) -> None:
+        """A request that a restore brings back may also close later connections."""
+        for route, connection in self.connections.items():
+            if route.target != site.name or request.destination not in (route.called, "*"):
+                continue
+            if self._caller(route).is_named_by(request.source) and connection.opened < request.step:
+                connection.must_end = f"step {request.step} has disconnected it"
+            connection.may_end |= connection.is_shared or request.source.endswith(
+                (route.caller, "*")
+            )
+
+    def _shares_with(self, site: Site) -> list[Content]:
+        names = {site.name, "*", "branches" if site.is_branch else ""}
+        shares = [self.policy.entries[name] for name in SHARES if name in self.policy.entries]
+        is_former = site.name in self.former_primaries
+        return [share for share in shares if is_former or names & set(share["to"].split(","))]
+
+    def _allow_to_end(self, is_affected: Callable[[Route], bool]) -> None:
+        for route in filter(is_affected, self.connections):
+            self.connections[route].may_end = True
+
+    def _interrupt(self, site: Site) -> None:
+        """Gives up the connections that cross the site's gateway, and all that it may relay."""
+        self.connections = {
+            route: connection
+            for route, connection in self.connections.items()
+            if route.origin == route.target
+            or not (site.is_relay or site.name in (route.origin, route.target))
+        }
+
+    def _stop(self, site: Site, services: tuple[str, ...]) -> None:
+        """Gives up the connections of these sidecars."""
+        stopped = {(site.name, service) for service in services}
+        self.connections = {
+            route: connection
+            for route, connection in self.connections.items()
+            if stopped.isdisjoint((route[:2], route[2:]))
+        }
+
+    def _present(self, name: str) -> Site:
+        precondition(not self.sites[name].absence, f"{name} is absent")
+        return self.sites[name]
+
+    def _at_centre(self, at: str, directory: str = "") -> None:
+        """Only a full member changes the policy. A directory's commands also need its token."""
+        site = self._present(at)
+        if directory and self.directories[directory].token not in self.policy.tokens:
+            raise Refused("ACL not found")
+        if site.is_branch:
+            raise Refused("branch")
+
+    # -- steps by hand
+
+    def allow(self, at: str, source: str, destination: str) -> None:
+        self._set_source(at, source, destination, "allow")
+
+    def deny(self, at: str, source: str, destination: str) -> None:
+        self._set_source(at, source, destination, "deny")
+
+    def _set_source(self, at: str, source: str, destination: str, action: str) -> None:
+        self._at_centre(at)
+        self.policy.change(
+            {destination: self.policy.entries.get(destination, {}) | {source: action}}
+        )
+
+    def delete(self, at: str, source: str, destination: str) -> None:
+        actions = dict(self.policy.entries.get(destination, {}))
+        self._present(at)
+        if not actions.pop(source, ""):
+            raise Refused("not found|does not exist|branch")
+        self._at_centre(at)
+        self.policy.change({destination: actions})
+
+    def disconnect(self, at: str, source: str, destination: str) -> None:
+        self._at_centre(at)
+        request = Disconnect(self.step, source, destination)
+        changed = deepcopy(self.policy)
+        changed.disconnects.add(request)
+        self._adopt(self.primary, changed)
+
+    def write(self, at: str, entry: str, *fields: str) -> None:
+        """Replaces an entry. Without fields, it deletes it."""
+        self._at_centre(at)
+        self.policy.change({entry: content_of(fields)})
+
+    def put(self, at: str, key: str, value: str = "") -> None:
+        """Writes a key in this site. Without a value, it deletes it."""
+        precondition(self.sites[at].absence != "off", f"{at} is off")
+        self.sites[at].keys.write(key, value)
+
+    # -- directories
+
+    def edit(self, directory: str, entry: str, *fields: str) -> None:
+        """Replaces a file. Without fields, it deletes it."""
+        files = self.directories[directory].files
+        files.pop(entry, None)
+        if fields:
+            files[entry] = content_of(fields)
+
+    def export(self, at: str, directory: str) -> None:
+        self._at_centre(at, directory)
+        self.directories[directory].export(self.policy)
+
+    def diff(self, at: str, directory: str, *flags: str) -> None:
+        self._at_centre(at, directory)
+        folder = self.directories[directory]
+        if folder.changes(self.policy, prunes="-prune" in flags) or folder.has_drift(self.policy):
+            raise Refused("")
+
+    def apply(self, at: str, directory: str, *flags: str) -> None:
+        self._at_centre(at, directory)
+        folder = self.directories[directory]
+        folder.apply(self.policy, prunes="-prune" in flags, forces="-force" in flags)
+
+    def delete_token(self, at: str, directory: str) -> None:
+        token = self.directories[directory].token
+        precondition(token in self.policy.tokens, "it is deleted already")
+        self._at_centre(at)
+        self.policy.tokens.remove(token)
+
+    def create_token(self, at: str, directory: str) -> None:
+        self._at_centre(at)
+        self.directories[directory].token = token = f"{directory}{self.step}"
+        self.policy.tokens.add(token)
+
+    # -- machines
+
+    def withdraw(self, name: str, service: str) -> None:
+        site = self.sites[name]
+        precondition(service not in site.expelled | site.withdrawn, "it has no such grant")
+        site.withdrawn.add(service)
+        self._cut_off(site, (service,))
+
+    def grant(self, name: str, service: str) -> None:
+        """Undoes a withdrawal."""
+        site = self._present(name)
+        precondition(service in site.withdrawn and not site.is_revoked, "nothing to undo")
+        site.withdrawn.remove(service)
+        self._stop(site, (service,))
+
+    def revoke(self, name: str) -> None:
+        """Revokes the machine of the site's services, which keeps running."""
+        site = self.sites[name]
+        precondition(site.has_client and not site.is_revoked, "it has no client")
+        site.is_revoked = True
+        self._cut_off(site, SERVICES)
+
+    def _cut_off(self, site: Site, services: tuple[str, ...]) -> None:
+        """Envoy also closes the connections that it cannot tell from those of the services (ADR 62)."""
+        self._allow_to_end(
+            lambda route: (
+                route.caller in services
+                or self.connections[route].is_shared
+                or (site.is_branch and route.origin == site.name != route.target)
+            )
+        )
+
+    def replace(self, name: str) -> None:
+        """The machine of the site's services dies. Its successor gets all of them that were not withdrawn."""
+        site = self._present(name)
+        precondition(site.has_client or not site.is_relay, "it is the only server of a relay")
+        site.is_revoked = False
+        self._stop(site, SERVICES)
+        if not site.has_client:
+            site.keys = Keys()
+            site.snapshots.clear()
+
+    # -- events
+
+    def leave(self, name: str, absence: str) -> None:
+        site = self._present(name)
+        precondition(site is not self.primary, "it is the primary")
+        self._leave(site, absence)
+
+    def _leave(self, site: Site, absence: str) -> None:
+        site.absence = absence
+        self._interrupt(site)
+        if absence == "off":
+            self._stop(site, SERVICES)
+
+    def come_back(self, name: str) -> None:
+        precondition(self.sites[name].absence, "it is present")
+        self.sites[name].absence = ""
+
+    def promote(self, name: str, *flags: str) -> None:
+        """With -force, the primary has lost power."""
+        site = self._present(name)
+        precondition(site.is_relay and site is not self.primary, "it is no other relay")
+        prefixes = {self.policy.entries[n]["prefix"] for n in SHARES if n in self.policy.entries}
+        precondition(site.keys.copies == prefixes, "the sharing would be suspended")
+        if flags:
+            self._leave(self.primary, "off")
+        self.primary.keys.copies = prefixes
+        self.former_primaries.add(self.primary.name)
+        self.primary = site
+        site.keys.copies = set()
+
+    def snapshot(self, name: str) -> None:
+        site = self._present(name)
+        site.snapshots.append(deepcopy((site.policy, site.keys)))
+
+    def restore(self, name: str, age: str) -> None:
+        """`age` is 0 for the site's newest snapshot. A secondary then copies the primary's data again."""
+        site = self._present(name)
+        precondition(int(age) < len(site.snapshots), "it has no such snapshot")
+        policy, site.keys = deepcopy(site.snapshots[-1 - int(age)])
+        if site is self.primary:
+            site.keys.copies = set()
+            self._adopt(site, policy)
+        else:
+            self._allow_to_end(lambda route: route.target == name)
