@@ -20,6 +20,7 @@ from tests.support.simulation.services import AddedService
 
 DONE = Result(0, "")
 """The result of a step that runs no command, or asserts that its commands succeed."""
+SETUP_TRIES = 8
 KINDS = ("service-intentions", "shared-keys", MESH)
 
 
@@ -178,8 +179,10 @@ class Commands:
         if new.is_server:
             self._snapshots[site].clear()
         options = f"-join {line} -start-empty" if new.is_server else f"-join {line}"
-        while "living node" in (result := new.set_up(options)).output:
+        for _ in range(SETUP_TRIES):  # It is refused while the old machine counts as alive.
             federation.sleep(15)
+            if result := new.set_up(options):
+                break
         assert result, result.output
         federation.until(new.is_ready)
         result = new.as_root("services restore")

@@ -29,7 +29,7 @@ CALLS = (("web", "db"), ("vendor", "db"), ("vendor", "web"))
 SERVICES = ("db", "web", "vendor")
 DIRECTORIES = ("ops", "team")
 ANY_OTHER = "other"
-"""A service that no intention names."""
+"""A service or site that no intention names."""
 
 
 class Route(NamedTuple):
@@ -50,6 +50,8 @@ class Connection:
     """The number of the step after which it was opened."""
     is_shared: bool
     """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs (ADR 49)."""
+    is_general: bool
+    """True if its service could call from any full member then, which Envoy cannot tell apart (ADR 63)."""
     may_end: bool = False
     must_end: str = ""
     """The reason."""
@@ -116,7 +118,8 @@ class Model:
         return self._allows(route) and not (is_expelled or self._has_expelled_caller(route))
 
     def note_opened(self, route: Route) -> None:
-        self.connections[route] = Connection(self.step, self._allows_any(route, (ANY_OTHER,)))
+        is_shared = self._allows_any(route, (ANY_OTHER,))
+        self.connections[route] = Connection(self.step, is_shared, self._allows_namesake(route))
 
     def _has_expelled_caller(self, route: Route) -> bool:
         return route.caller in self.sites[route.origin].expelled
@@ -127,6 +130,12 @@ class Model:
 
     def _allows(self, route: Route) -> bool:
         return self.sites[route.target].policy.allows(self._caller(route), route.called)
+
+    def _allows_namesake(self, route: Route) -> bool:
+        """Returns True if the call is admitted as one of any full member, whatever its site."""
+        namesake = Caller(route.caller, ANY_OTHER, is_branch=False, is_local=False)
+        policy = self.sites[route.target].policy
+        return not self._caller(route).is_confined and policy.allows(namesake, route.called)
 
     def _allows_any(self, route: Route, services: tuple[str, ...]) -> bool:
         """Returns True if one of the services may call from a site that shares the route's filter chain.
@@ -148,14 +157,22 @@ class Model:
             self._adopt(site, self.policy)
             if site is not self.primary:
                 site.keys.follow(self.primary.keys, self._shares_with(site))
-        for route, connection in self.connections.items():
-            if self._has_expelled_caller(route):
-                connection.must_end = "its caller was withdrawn or revoked"
-            elif not (connection.is_shared or self._allows(route)):
-                connection.must_end = "its caller has lost its intention"
-            elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
-                connection.must_end = "all callers are denied"
-            connection.may_end |= not self.passes(route)
+        for route, connection in list(self.connections.items()):
+            if route.called in self.sites[route.target].expelled:
+                del self.connections[route]  # That sidecar gets no more changes.
+            else:
+                self._review(route, connection)
+
+    def _review(self, route: Route, connection: Connection) -> None:
+        """Follows "Open connections" in docs/tutorials/mesh.md."""
+        has_namesakes = self._allows_namesake(route)
+        if self._has_expelled_caller(route):
+            connection.must_end = "its caller was withdrawn or revoked"
+        elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
+            connection.must_end = "all callers are denied"
+        elif not (self._allows(route) or connection.is_shared or has_namesakes):
+            connection.must_end = "its caller has lost its intention"
+        connection.may_end |= not self.passes(route) or (connection.is_general and not has_namesakes)
 
     def _adopt(self, site: Site, policy: Policy) -> None:
         for request in policy.disconnects - site.policy.disconnects:
