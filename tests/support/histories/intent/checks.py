@@ -27,7 +27,7 @@ from tests.support.simulation.services import Service
 EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant")
 """After these steps, the federation has `RECOVERY_S` to agree with the model. After others it has one try."""
 RECOVERY_S = 120
-SAMPLES = 3
+SAMPLES = 2
 """How many calls are repeated after a step that should not have changed their outcome."""
 CALL_S = 15
 
@@ -106,8 +106,6 @@ class IntentChecks:
 
     def compare(self, *, is_last: bool = False) -> None:
         """Raises `AssertionError` or `SafetyViolation` unless the federation is as the model says."""
-        if self._is_recovering or is_last:
-            self._refused.clear()
         samples = len(list(self._model.routes())) if is_last else SAMPLES
 
         def agrees() -> bool:

@@ -27,7 +27,7 @@ EPISODE_WEIGHTS = {
 }  # fmt: skip
 """An episode is a method of `_Generator`, and has a few steps that belong together."""
 STEPS = 28
-SPREAD_S = 5
+SPREAD_S = 3
 """A command has taken effect in all present sites after this time."""
 PREFIXES = ("prices/", "prices/eu/", "prices/us/")
 KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")

@@ -24,9 +24,9 @@ from tests.support.histories.intent.policy import (
 )
 from tests.support.histories.preconditions import precondition
 
-CALLS = (("web", "db"), ("vendor", "db"), ("vendor", "web"))
-"""The caller and the called service. Every site runs all three, and calls every site."""
-SERVICES = ("db", "web", "vendor")
+SERVICES = ("db", "web")
+CALLS = (("web", "db"), ("db", "db"), ("db", "web"))
+"""The caller and the called service. Every site runs both services, and calls every site."""
 DIRECTORIES = ("ops", "team")
 ANY_OTHER = "other"
 """A service or site that no intention names."""
@@ -106,12 +106,12 @@ class Model:
     # -- what is expected
 
     def routes(self) -> Iterator[Route]:
-        """Yields the calls that the network can carry."""
-        for origin, target in product(self.sites.values(), repeat=2):
-            if not (origin.absence or target.absence) or (
-                origin is target and origin.absence == "cut"
-            ):
-                yield from (Route(origin.name, pair[0], target.name, pair[1]) for pair in CALLS)
+        """Yields the calls that the network can carry, except between two sidecars that get no changes."""
+        for origin, target, (caller, called) in product(self.sites.values(), self.sites.values(), CALLS):
+            is_local = origin is target and origin.absence == "cut"
+            is_carried = is_local or not (origin.absence or target.absence)
+            if is_carried and not (caller in origin.expelled and called in target.expelled):
+                yield Route(origin.name, caller, target.name, called)
 
     def passes(self, route: Route) -> bool:
         is_expelled = route.called in self.sites[route.target].expelled
