@@ -100,7 +100,7 @@ class IntentChecks:
             )
             return ""
         assert not result, f"{kind} should fail, but succeeds:\n{result.output}"
-        is_expected = re.search(refusal, result.output) if refusal else result.status == 1
+        is_expected = re.search(refusal, result.output)
         assert is_expected, f"{kind} should fail with {refusal!r}, but says:\n{result.output}"
         return result.output
 

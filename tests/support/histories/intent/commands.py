@@ -125,8 +125,8 @@ class Commands:
         token = self._federation.secret_in(at, secret)
         return self._run(at, "config", *words, str(self._folder(directory)), token=token)
 
-    def export(self, at: str, directory: str) -> Result:
-        return self._config(at, directory, "export")
+    def export(self, at: str, directory: str, *flags: str) -> Result:
+        return self._config(at, directory, "export", *flags)
 
     def diff(self, at: str, directory: str, *flags: str) -> Result:
         return self._config(at, directory, "diff", *flags)

@@ -148,12 +148,13 @@ class _Generator:
         at = self._at()
         flags = ["-prune"] * self._happens(0.6)
         self._take("diff", at, directory, *flags, pause_s=0)
+        flags += ["-yes"] * self._happens(0.3)
         if self._take("apply", at, directory, *flags) or self._happens(0.3):
             return
         if self._happens(0.6):
             self._take("apply", at, directory, *flags, "-force")
         else:
-            self._take("export", at, directory, pause_s=0)
+            self._take("export", at, directory, "-force", pause_s=0)
 
     def export(self) -> None:
         self._take("export", self._at(), self._rng.choices(DIRECTORIES, (4, 1))[0], pause_s=0)

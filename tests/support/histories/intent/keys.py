@@ -1,38 +1,56 @@
-"""Which keys a site holds, by "Share keys" in docs/how-to/federation.md."""
+"""Which keys a site holds, by "Share keys" in docs/how-to/federation.md.
+
+A site follows the primary through every edit of the entries, but never loses a value unasked that it has
+written itself, or that the primary never had. No two writes of a history have the same value.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from tests.support.histories.intent.policy import Content, Refused
+from tests.support.histories.intent.policy import Content
 
 
 @dataclass
 class Keys:
     values: dict[str, str] = field(default_factory=dict)
-    copies: set[str] = field(default_factory=set)
-    """The prefixes that follow the primary, and refuse writes."""
-    conflicts: set[str] = field(default_factory=set)
-    """The prefixes that are shared with the site, but would replace keys of its own."""
+    written: set[str] = field(default_factory=set)
+    """The keys that were written here, and have not been part of a shared prefix since."""
+    known: set[tuple[str, str]] = field(default_factory=set)
+    """All keys and values from which the present ones descend."""
+    shared: set[str] = field(default_factory=set)
+    """The prefixes of the originals in the primary, and of the read-only copies elsewhere."""
+    once_shared: set[str] = field(default_factory=set)
 
     def write(self, key: str, value: str) -> None:
         """An empty value deletes the key."""
-        if key.startswith(tuple(self.copies)):
-            raise Refused("read-only copy")
         self.values = {name: text for name, text in (self.values | {key: value}).items() if text}
+        self.written.add(key)
+        self.known.add((key, value))
+
+    def share(self, prefixes: set[str]) -> None:
+        self.shared = prefixes
+        self.once_shared |= prefixes
+        self.written = {key for key in self.written if not key.startswith(tuple(prefixes))}
 
     def follow(self, originals: Keys, shares: list[Content]) -> None:
-        """Copies the prefixes of these entries, except where that would replace a key of the site's own."""
-        own = {key for key in self.values if not key.startswith(tuple(self.copies))}
-        at_risk = {key for key in own if self.values[key] != originals.values.get(key)}
-        self.copies = set()
-        self.conflicts = set()
+        """Copies each prefix. If a key is in the way, only its parts that were shared before follow."""
+        obstacles = {
+            key
+            for key, value in self.values.items()
+            if value != originals.values.get(key)
+            and (key in self.written or (key, value) not in originals.known)
+        }
+        copies = set()
         for share in shares:
             prefix = share["prefix"]
-            if "overwrite" not in share and any(key.startswith(prefix) for key in at_risk):
-                self.conflicts.add(prefix)
-                continue
-            self.copies.add(prefix)
-            others = {key: text for key, text in self.values.items() if not key.startswith(prefix)}
-            copy = {key: text for key, text in originals.values.items() if key.startswith(prefix)}
-            self.values = others | copy
+            parts = {prefix, *(part for part in self.once_shared if part.startswith(prefix))}
+            blocked = {part for part in parts for key in obstacles if key.startswith(part)}
+            copies |= parts if "overwrite" in share else parts - blocked
+        self.share(copies)
+        copied = tuple(copies)
+        self.values = {key: text for key, text in self.values.items() if not key.startswith(copied)}
+        self.values |= {
+            key: text for key, text in originals.values.items() if key.startswith(copied)
+        }
+        self.known |= {row for row in originals.known if row[0].startswith(copied)}

@@ -12,12 +12,11 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import NamedTuple
 
+from tests.support.histories.intent.directory import Directory
 from tests.support.histories.intent.keys import Keys
 from tests.support.histories.intent.policy import (
-    SHARES,
     Caller,
     Content,
-    Directory,
     Disconnect,
     Policy,
     Refused,
@@ -86,7 +85,6 @@ class Model:
         """The first site is the primary."""
         self.sites = {site.name: site for site in sites}
         self.primary = sites[0]
-        self.former_primaries: set[str] = set()
         self.directories = {name: Directory(name, f"{name}0") for name in DIRECTORIES}
         self.policy.tokens = {directory.token for directory in self.directories.values()}
         self.connections: dict[Route, Connection] = {}
@@ -107,7 +105,9 @@ class Model:
 
     def routes(self) -> Iterator[Route]:
         """Yields the calls that the network can carry, except between two sidecars that get no changes."""
-        for origin, target, (caller, called) in product(self.sites.values(), self.sites.values(), CALLS):
+        for origin, target, (caller, called) in product(
+            self.sites.values(), self.sites.values(), CALLS
+        ):
             is_local = origin is target and origin.absence == "cut"
             is_carried = is_local or not (origin.absence or target.absence)
             if is_carried and not (caller in origin.expelled and called in target.expelled):
@@ -150,13 +150,16 @@ class Model:
         )
 
     def _spread(self) -> None:
+        self.policy.note_primary(self.primary.name)
+        self.primary.keys.share(set(self.policy.shares))
         for site in self.sites.values():
             if site.absence:
                 continue
             site.expelled = set(SERVICES if site.is_revoked else site.withdrawn)
             self._adopt(site, self.policy)
             if site is not self.primary:
-                site.keys.follow(self.primary.keys, self._shares_with(site))
+                shares = self.policy.shares_with(site.name, is_branch=site.is_branch)
+                site.keys.follow(self.primary.keys, shares)
         for route, connection in list(self.connections.items()):
             if route.called in self.sites[route.target].expelled:
                 del self.connections[route]  # That sidecar gets no more changes.
@@ -172,7 +175,9 @@ class Model:
             connection.must_end = "all callers are denied"
         elif not (self._allows(route) or connection.is_shared or has_namesakes):
             connection.must_end = "its caller has lost its intention"
-        connection.may_end |= not self.passes(route) or (connection.is_general and not has_namesakes)
+        connection.may_end |= not self.passes(route) or (
+            connection.is_general and not has_namesakes
+        )
 
     def _adopt(self, site: Site, policy: Policy) -> None:
         for request in policy.disconnects - site.policy.disconnects:
@@ -184,17 +189,11 @@ class Model:
         for route, connection in self.connections.items():
             if route.target != site.name or request.destination not in (route.called, "*"):
                 continue
-            if self._caller(route).is_named_by(request.source) and connection.opened < request.step:
+            if self._caller(route).is_meant_by(request.source) and connection.opened < request.step:
                 connection.must_end = f"step {request.step} has disconnected it"
             connection.may_end |= connection.is_shared or request.source.endswith(
                 (route.caller, "*")
             )
-
-    def _shares_with(self, site: Site) -> list[Content]:
-        names = {site.name, "*", "branches" if site.is_branch else ""}
-        shares = [self.policy.entries[name] for name in SHARES if name in self.policy.entries]
-        is_former = site.name in self.former_primaries
-        return [share for share in shares if is_former or names & set(share["to"].split(","))]
 
     def _allow_to_end(self, is_affected: Callable[[Route], bool]) -> None:
         for route in filter(is_affected, self.connections):
@@ -266,8 +265,11 @@ class Model:
 
     def put(self, at: str, key: str, value: str = "") -> None:
         """Writes a key in this site. Without a value, it deletes it."""
-        precondition(self.sites[at].absence != "off", f"{at} is off")
-        self.sites[at].keys.write(key, value)
+        site = self.sites[at]
+        precondition(site.absence != "off", f"{at} is off")
+        if site is not self.primary and key.startswith(tuple(site.keys.shared)):
+            raise Refused("read-only copy")
+        site.keys.write(key, value)
 
     # -- directories
 
@@ -278,20 +280,17 @@ class Model:
         if fields:
             files[entry] = content_of(fields)
 
-    def export(self, at: str, directory: str) -> None:
+    def export(self, at: str, directory: str, *flags: str) -> None:
         self._at_centre(at, directory)
-        self.directories[directory].export(self.policy)
+        self.directories[directory].export(self.policy, forces="-force" in flags)
 
     def diff(self, at: str, directory: str, *flags: str) -> None:
         self._at_centre(at, directory)
-        folder = self.directories[directory]
-        if folder.changes(self.policy, prunes="-prune" in flags) or folder.has_drift(self.policy):
-            raise Refused("")
+        self.directories[directory].diff(self.policy, prunes="-prune" in flags)
 
     def apply(self, at: str, directory: str, *flags: str) -> None:
         self._at_centre(at, directory)
-        folder = self.directories[directory]
-        folder.apply(self.policy, prunes="-prune" in flags, forces="-force" in flags)
+        self.directories[directory].apply(self.policy, self.step, flags)
 
     def delete_token(self, at: str, directory: str) -> None:
         token = self.directories[directory].token
@@ -367,14 +366,10 @@ class Model:
         """With -force, the primary has lost power."""
         site = self._present(name)
         precondition(site.is_relay and site is not self.primary, "it is no other relay")
-        prefixes = {self.policy.entries[n]["prefix"] for n in SHARES if n in self.policy.entries}
-        precondition(site.keys.copies == prefixes, "the sharing would be suspended")
+        _require_copies(site.policy, site.keys)
         if flags:
             self._leave(self.primary, "off")
-        self.primary.keys.copies = prefixes
-        self.former_primaries.add(self.primary.name)
         self.primary = site
-        site.keys.copies = set()
 
     def snapshot(self, name: str) -> None:
         site = self._present(name)
@@ -384,9 +379,16 @@ class Model:
         """`age` is 0 for the site's newest snapshot. A secondary then copies the primary's data again."""
         site = self._present(name)
         precondition(int(age) < len(site.snapshots), "it has no such snapshot")
-        policy, site.keys = deepcopy(site.snapshots[-1 - int(age)])
+        policy, keys = deepcopy(site.snapshots[-1 - int(age)])
         if site is self.primary:
-            site.keys.copies = set()
+            _require_copies(policy, keys)
+            keys.known |= site.keys.known
             self._adopt(site, policy)
         else:
             self._allow_to_end(lambda route: route.target == name)
+        site.keys = keys
+
+
+def _require_copies(policy: Policy, keys: Keys) -> None:
+    """The model leaves out a primary that lacks shared keys."""
+    precondition(keys.shared >= policy.shares.keys(), "the sharing would be suspended")

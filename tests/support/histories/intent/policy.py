@@ -43,10 +43,9 @@ class Caller(NamedTuple):
         group = [f"branches:{service}"] if self.is_branch else []
         return [f"dc:{self.site}/{service}", *group, service]
 
-    def is_named_by(self, source: str) -> bool:
-        """Returns True if an intention with this source could admit the caller."""
-        fits = source in (*self.sources(self.service), *self.sources("*"))
-        return fits and (":" in source or not self.is_confined)
+    def is_meant_by(self, source: str) -> bool:
+        """Returns True if a denial or a disconnect with this source concerns the caller."""
+        return source in (*self.sources(self.service), *self.sources("*"))
 
 
 class Disconnect(NamedTuple):
@@ -56,13 +55,23 @@ class Disconnect(NamedTuple):
     destination: str
 
 
+class Record(NamedTuple):
+    """What a directory has last applied."""
+
+    step: int
+    """The number of the step that last changed it, or 0."""
+    entries: Entries
+
+
 @dataclass
 class Policy:
     """What the primary replicates, and a restore rewinds."""
 
     entries: Entries = field(default_factory=dict)
-    records: dict[str, Entries] = field(default_factory=dict)
-    """What each directory has last applied. No entry is in two records."""
+    records: dict[str, Record] = field(default_factory=dict)
+    """By directory. No entry is in two records."""
+    holders: dict[str, set[str]] = field(default_factory=dict)
+    """By shared prefix: its present and former primaries, unless its entry includes them."""
     disconnects: set[Disconnect] = field(default_factory=set)
     tokens: set[str] = field(default_factory=set)
 
@@ -76,7 +85,7 @@ class Policy:
             for source in ranked:
                 if actions.get(source) == "deny":
                     return False
-                if source in actions and caller.is_named_by(source):
+                if source in actions and (":" in source or not caller.is_confined):
                     return True
         return False
 
@@ -89,58 +98,32 @@ class Policy:
         self.entries = entries
 
     def owner_of(self, name: str) -> str:
-        return next((owner for owner, record in self.records.items() if name in record), "")
+        return next((owner for owner, record in self.records.items() if name in record.entries), "")
+
+    @property
+    def shares(self) -> dict[str, Content]:
+        """The entries of shared keys, by prefix."""
+        return {row["prefix"]: row for name, row in self.entries.items() if name in SHARES}
+
+    def note_primary(self, primary: str) -> None:
+        """A primary goes on getting the keys after a promotion, and after edits of their prefix."""
+        earlier = self.holders
+        self.holders = {}
+        for prefix, share in self.shares.items():
+            overlapping = (
+                old for old in earlier if old.startswith(prefix) or prefix.startswith(old)
+            )
+            sites = {primary}.union(*(earlier[old] for old in overlapping))
+            self.holders[prefix] = {site for site in sites if not _includes(share, {site})}
+
+    def shares_with(self, site: str, *, is_branch: bool) -> list[Content]:
+        names = {site, "branches"} if is_branch else {site}
+        return [
+            share
+            for prefix, share in self.shares.items()
+            if _includes(share, names) or site in self.holders[prefix]
+        ]
 
 
-@dataclass
-class Directory:
-    """A folder of files. No restore rewinds it."""
-
-    name: str
-    token: str
-    """The token with which its pipeline runs."""
-    files: Entries = field(default_factory=dict)
-    exported: Entries | None = None
-    """What the last export has seen. It is None for a directory that was made by hand."""
-    is_export_newer: bool = False
-    """True from an export until the next `apply`."""
-
-    def export(self, policy: Policy) -> None:
-        self.files = dict(policy.entries)
-        self.exported = dict(policy.entries)
-        self.is_export_newer = True
-
-    def _known(self, policy: Policy) -> Entries:
-        """Returns the entries as the directory has last seen them."""
-        if self.exported is not None and (self.is_export_newer or self.name not in policy.records):
-            return self.exported
-        return policy.records.get(self.name, {})
-
-    def changes(self, policy: Policy, *, prunes: bool) -> Entries:
-        """Returns what `apply -force` would write. An empty content stands for a deletion."""
-        pruned = {name: Content() for name in self._known(policy) if prunes}
-        wanted = pruned | self.files
-        return {name: new for name, new in wanted.items() if new != policy.entries.get(name, {})}
-
-    def has_drift(self, policy: Policy) -> bool:
-        unknown = policy.entries.keys() - self.files.keys() - self._known(policy).keys()
-        return self.exported is not None and not all(map(policy.owner_of, unknown))
-
-    def apply(self, policy: Policy, *, prunes: bool, forces: bool) -> None:
-        known = self._known(policy)
-        changes = self.changes(policy, prunes=prunes)
-        for name in changes:
-            is_foreign = policy.owner_of(name) not in ("", self.name)
-            if not forces and (is_foreign or policy.entries.get(name) != known.get(name)):
-                raise Refused("(?i)conflict")
-        policy.change(changes)
-        for other in policy.records.values():
-            for name in changes:
-                other.pop(name, None)
-        record = self.files if prunes else known | self.files
-        policy.records[self.name] = {
-            name: content
-            for name, content in record.items()
-            if policy.owner_of(name) in ("", self.name)
-        }
-        self.is_export_newer = False
+def _includes(share: Content, names: set[str]) -> bool:
+    return not {"*", *names}.isdisjoint(share["to"].split(","))

@@ -1,0 +1,77 @@
+"""What `config export`, `diff` and `apply` mean (ADR 85).
+
+`apply` changes only entries that are as the directory last saw them, so it never undoes somebody else's change.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from tests.support.histories.intent.policy import Content, Entries, Policy, Record, Refused
+
+
+@dataclass
+class Directory:
+    """A folder of files. No restore rewinds it."""
+
+    name: str
+    token: str
+    """The token with which its pipeline runs."""
+    files: Entries = field(default_factory=dict)
+    exported: Record | None = None
+    """What the last export saw, with the step of the record at that time. None if it was made by hand."""
+
+    def _record(self, policy: Policy) -> Record:
+        return policy.records.get(self.name, Record(0, {}))
+
+    def _foreign(self, policy: Policy) -> set[str]:
+        others = (record for name, record in policy.records.items() if name != self.name)
+        return {name for record in others for name in record.entries}
+
+    def _seen(self, policy: Policy) -> Entries:
+        """Returns its entries as it last saw them. An export counts until the record changes."""
+        record = self._record(policy)
+        latest = self.exported if self.exported and self.exported.step == record.step else record
+        return {
+            name: latest.entries[name] for name in latest.entries.keys() - self._foreign(policy)
+        }
+
+    def export(self, policy: Policy, *, forces: bool) -> None:
+        """It leaves out the entries of other directories, and loses no edit unless it is forced."""
+        left_out = self._foreign(policy) - self.files.keys()
+        live = {name: content for name, content in policy.entries.items() if name not in left_out}
+        seen = self._seen(policy)
+        for name, content in self.files.items():
+            if content not in (live.get(name), seen.get(name)) and not forces:
+                raise Refused("never applied")
+        self.files = dict(live)
+        self.exported = Record(self._record(policy).step, live)
+
+    def _changes(self, policy: Policy, *, prunes: bool) -> Entries:
+        """Returns what `apply -force` would write. An empty content stands for a deletion."""
+        wanted = {name: Content() for name in self._seen(policy) if prunes} | self.files
+        return {name: new for name, new in wanted.items() if new != policy.entries.get(name, {})}
+
+    def diff(self, policy: Policy, *, prunes: bool) -> None:
+        foreign = self._foreign(policy)
+        unowned = policy.entries.keys() - {*self.files, *self._seen(policy), *foreign}
+        has_drift = self.exported and unowned
+        if has_drift or foreign & self.files.keys() or self._changes(policy, prunes=prunes):
+            raise Refused("Entries that differ|overlap")
+
+    def apply(self, policy: Policy, step: int, flags: tuple[str, ...]) -> None:
+        prunes = "-prune" in flags
+        seen = self._seen(policy)
+        changes = self._changes(policy, prunes=prunes)
+        taken = self._foreign(policy) & self.files.keys()
+        has_conflict = taken or any(policy.entries.get(name) != seen.get(name) for name in changes)
+        if has_conflict and "-force" not in flags:
+            raise Refused("would undo other changes")
+        if changes and not self.files and "-yes" not in flags:
+            raise Refused("would delete all")
+        policy.change(changes)
+        for name in taken:
+            del policy.records[policy.owner_of(name)].entries[name]
+        kept = {name: seen[name] for name in seen.keys() & policy.entries.keys()}
+        if changes or kept | self.files != self._record(policy).entries:
+            policy.records[self.name] = Record(step, kept | self.files)
