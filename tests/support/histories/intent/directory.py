@@ -1,6 +1,6 @@
 """What `config export`, `diff` and `apply` mean (ADR 85).
 
-`apply` changes only entries that are as the directory last saw them, so it never undoes somebody else's change.
+`apply` changes only entries that are as the directory last saw them, so it undoes no change of somebody else.
 """
 
 from __future__ import annotations
