@@ -24,7 +24,7 @@ from tests.support.simulation.kernel import Process
 from tests.support.simulation.safety import require
 from tests.support.simulation.services import Service
 
-EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant")
+EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant", "confine")
 """After these steps, the federation has `RECOVERY_S` to agree with the model. After others it has one try."""
 RECOVERY_S = 120
 SAMPLES = 2
@@ -119,6 +119,8 @@ class IntentChecks:
             self._federation.until(agrees, RECOVERY_S)
         else:
             agrees()
+        if is_last:
+            self._federation.until(self._findings_agree, RECOVERY_S)
         self._is_recovering = False
         for route, connection in self._model.connections.items():
             connection.may_end &= bool(self._model.sites[route.target].absence)
@@ -141,6 +143,14 @@ class IntentChecks:
                 status = server.http("GET", "/v1/kv/absent", token=secret).status
                 expected = 404 if name in site.policy.tokens else 403
                 assert status == expected, f"{site.name} responds to the token {name} with {status}"
+
+    def _findings_agree(self) -> bool:
+        """The status names exactly the sites that lack shared keys. Returns True, or raises."""
+        findings = shared_keys.findings_at(self._federation.server())
+        sites = self._model.sites.values()
+        lacking = {site.name for site in sites if site.keys.has_conflict and not site.absence}
+        assert {site for site, _ in findings} == lacking, f"{lacking} lack keys, but {findings}"
+        return True
 
     def _exchange(self, calls: dict[Route, _Call]) -> dict[Route, bool]:
         tasks = {route: call.exchange() for route, call in calls.items()}

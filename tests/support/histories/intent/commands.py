@@ -161,12 +161,13 @@ class Commands:
         return result
 
     def revoke(self, site: str) -> Result:
-        """The command has an exit status of its own for a revocation that an absent site has yet to learn."""
-        result = self._federation.server().try_run(
-            f"machines revoke -timeout 5s {self._host(site)}"
-        )
-        is_any_absent = any(other.absence for other in self._model.sites.values())
-        return DONE if is_any_absent and result.status == UNCONFIRMED else result
+        return self._expel(f"machines revoke -timeout 5s {self._host(site)}")
+
+    def _expel(self, command: str) -> Result:
+        """These commands have an exit status of their own if an absent site has yet to learn of them."""
+        result = self._federation.server().try_run(command)
+        is_any_away = any(site.absence in ("off", "cut") for site in self._model.sites.values())
+        return DONE if is_any_away and result.status == UNCONFIRMED else result
 
     def replace(self, site: str) -> Result:
         """Follows "Replace it" in docs/how-to/changing-machines.md, with its boot script."""
@@ -194,6 +195,16 @@ class Commands:
         for name in SERVICES:
             self.services[site, name].machine = new
         return result
+
+    # -- sites
+
+    def confine(self, site: str) -> Result:
+        self._federation.branches.add(site)
+        self._snapshots[site].clear()
+        return self._expel(f"federation confine {site}")
+
+    def remove(self, site: str) -> Result:
+        return self._expel(f"federation remove {site}")
 
     # -- events
 

@@ -16,17 +16,17 @@ INTENT_LAYOUTS = {
     "client:relay single:relay single:branch": 2,
     "single:relay single:relay client:branch:often-offline": 2,
     "single:relay single:relay client:branch:outbound-only": 1,
-    "single:relay single:relay single:outbound-only:often-offline": 1,
+    "single:relay single:relay single:outbound-only:often-offline": 2,
     "single:relay single:relay single:outbound-only single:branch": 1,
     "single:relay single:relay single:branch single:branch:outbound-only": 1,
 }
 EPISODE_WEIGHTS = {
     "commit": 6, "pipeline": 4, "export": 2, "by_hand": 3, "incident": 5, "disconnect": 3, "token": 1,
     "share": 5, "price": 2, "local_key": 2, "withdrawal": 2, "revocation": 2, "replacement": 1,
-    "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3,
+    "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3, "confinement": 3,
 }  # fmt: skip
 """An episode is a method of `_Generator`, and has a few steps that belong together."""
-STEPS = 28
+STEPS = 32
 SPREAD_S = 3
 """A command has taken effect in all present sites after this time."""
 PREFIXES = ("prices/", "prices/eu/", "prices/us/")
@@ -34,7 +34,7 @@ KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
 
 
 def intent_steps(rng: random.Random, model: Model, length: int = STEPS) -> tuple[str, ...]:
-    """Returns at least `length` steps, after which all sites are present. It changes `model`."""
+    """Returns at least `length` steps, after which no site is away. It changes `model`."""
     generator = _Generator(rng, model)
     generator.begin()
     while len(generator.steps) < length:
@@ -127,19 +127,31 @@ class _Generator:
         self._take("snapshot", "dc1")
 
     def end(self) -> None:
+        """All sites return, and the last one may then be removed."""
         for site in self._model.sites.values():
             if site.absence:
                 self._take("come_back", site.name)
+        if self._happens(0.2):
+            self._take("remove", max(self._model.sites))
 
     # -- directories
 
     def commit(self) -> None:
-        """Somebody edits files, and the pipeline applies them."""
-        directory = self._rng.choice(DIRECTORIES)
+        """Somebody edits files, and the pipeline applies them. It may run again after an undoing by hand."""
+        directory = self._rng.choices(DIRECTORIES, (3, 2))[0]
         files = self._model.directories[directory].files
         for entry in dict.fromkeys(self._entry() for _ in range(self._rng.choice((1, 1, 2)))):
             content = self._edited(entry, files.get(entry, {}))
             self._take("edit", directory, entry, *_fields(content), pause_s=0)
+        before = self._model.policy.entries.get(entry, {})
+        self.pipeline(directory)
+        if self._happens(0.6):
+            return
+        added = self._model.policy.entries.get(entry, {}).keys() - before.keys()
+        if entry in DESTINATIONS and len(added) == 1:
+            self._take("delete", self._at(), *added, entry)
+        else:
+            self._take("write", self._at(), entry, *_fields(before))
         self.pipeline(directory)
 
     def pipeline(self, directory: str = "") -> None:
@@ -212,7 +224,7 @@ class _Generator:
     def local_key(self) -> None:
         self.price(self._site())
 
-    # -- machines
+    # -- machines and sites
 
     def withdrawal(self) -> None:
         site = self._model.sites[self._site()]
@@ -229,6 +241,9 @@ class _Generator:
 
     def replacement(self) -> None:
         self._take("replace", self._site())
+
+    def confinement(self) -> None:
+        self._take("confine", "dc3")
 
     # -- events
 

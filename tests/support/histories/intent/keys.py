@@ -21,6 +21,8 @@ class Keys:
     shared: set[str] = field(default_factory=set)
     """The prefixes of the originals in the primary, and of the read-only copies elsewhere."""
     once_shared: set[str] = field(default_factory=set)
+    has_conflict: bool = False
+    """True if a prefix is not copied whole, although it is shared with the site."""
 
     def write(self, key: str, value: str) -> None:
         """An empty value deletes the key."""
@@ -30,6 +32,7 @@ class Keys:
 
     def share(self, prefixes: set[str]) -> None:
         self.shared = prefixes
+        self.has_conflict = False
         self.once_shared |= prefixes
         self.written = {key for key in self.written if not key.startswith(tuple(prefixes))}
 
@@ -48,6 +51,7 @@ class Keys:
             blocked = {part for part in parts for key in obstacles if key.startswith(part)}
             copies |= parts if "overwrite" in share else parts - blocked
         self.share(copies)
+        self.has_conflict = any(share["prefix"] not in copies for share in shares)
         copied = tuple(copies)
         self.values = {key: text for key, text in self.values.items() if not key.startswith(copied)}
         self.values |= {

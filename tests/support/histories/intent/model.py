@@ -64,7 +64,7 @@ class Site:
     has_client: bool
     """True if its services run on a client machine, and not on its server."""
     absence: str = ""
-    """It is "off", "cut" off, or present."""
+    """It is "off", "cut" off, "removed", or present. A removed site keeps running."""
     policy: Policy = field(default_factory=Policy)
     """The primary's policy when the site was last present."""
     keys: Keys = field(default_factory=Keys)
@@ -108,8 +108,8 @@ class Model:
         for origin, target, (caller, called) in product(
             self.sites.values(), self.sites.values(), CALLS
         ):
-            is_local = origin is target and origin.absence == "cut"
-            is_carried = is_local or not (origin.absence or target.absence)
+            is_local = origin is target and origin.absence != "off"
+            is_carried = is_local or (origin.absence in ("", "removed") and not target.absence)
             if is_carried and not (caller in origin.expelled and called in target.expelled):
                 yield Route(origin.name, caller, target.name, called)
 
@@ -122,7 +122,9 @@ class Model:
         self.connections[route] = Connection(self.step, is_shared, self._allows_namesake(route))
 
     def _has_expelled_caller(self, route: Route) -> bool:
-        return route.caller in self.sites[route.origin].expelled
+        origin = self.sites[route.origin]
+        is_removed = origin.absence == "removed" and route.origin != route.target
+        return is_removed or route.caller in origin.expelled
 
     def _caller(self, route: Route) -> Caller:
         is_branch = self.sites[route.origin].is_branch
@@ -170,7 +172,7 @@ class Model:
         """Follows "Open connections" in docs/tutorials/mesh.md."""
         has_namesakes = self._allows_namesake(route)
         if self._has_expelled_caller(route):
-            connection.must_end = "its caller was withdrawn or revoked"
+            connection.must_end = "its caller was withdrawn, revoked or removed"
         elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
             connection.must_end = "all callers are denied"
         elif not (self._allows(route) or connection.is_shared or has_namesakes):
@@ -345,6 +347,26 @@ class Model:
             site.keys = Keys()
             site.snapshots.clear()
 
+    # -- sites
+
+    def confine(self, name: str) -> None:
+        site = self._present(name)
+        precondition(not (site.is_relay or site.is_branch), "it is a relay or a branch")
+        site.is_branch = True
+        site.snapshots.clear()
+        self._allow_to_end(lambda route: route.origin != route.target)
+        for route, connection in self.connections.items():
+            if route.origin == name != route.target:
+                connection.must_end = "its caller's site was confined"
+
+    def remove(self, name: str) -> None:
+        site = self._present(name)
+        precondition(not site.is_relay, "it is a relay")
+        site.absence = "removed"
+        self._allow_to_end(lambda route: route.target == name != route.origin)
+        if not site.is_branch:
+            self._allow_to_end(lambda route: route.origin != route.target)
+
     # -- events
 
     def leave(self, name: str, absence: str) -> None:
@@ -359,7 +381,7 @@ class Model:
             self._stop(site, SERVICES)
 
     def come_back(self, name: str) -> None:
-        precondition(self.sites[name].absence, "it is present")
+        precondition(self.sites[name].absence in ("off", "cut"), "it is not away")
         self.sites[name].absence = ""
 
     def promote(self, name: str, *flags: str) -> None:
