@@ -7,7 +7,14 @@ from contextlib import suppress
 from itertools import count
 
 from tests.support.histories.intent.model import DIRECTORIES, SERVICES, Model, Route
-from tests.support.histories.intent.policy import DESTINATIONS, MESH, SHARES, Content, Refused
+from tests.support.histories.intent.policy import (
+    DESTINATIONS,
+    MESH,
+    PREFIXES,
+    SHARES,
+    Content,
+    Refused,
+)
 from tests.support.histories.preconditions import Impossible
 
 INTENT_SEEDS = range(500_000, 600_000)
@@ -29,7 +36,6 @@ EPISODE_WEIGHTS = {
 STEPS = 32
 SPREAD_S = 3
 """A command has taken effect in all present sites after this time."""
-PREFIXES = ("prices/", "prices/eu/", "prices/us/")
 KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
 
 

@@ -89,6 +89,7 @@ class Model:
         self.policy.tokens = {directory.token for directory in self.directories.values()}
         self.connections: dict[Route, Connection] = {}
         self.step = 0
+        self._epoch = 0
         self._spread()
 
     @property
@@ -152,7 +153,7 @@ class Model:
         )
 
     def _spread(self) -> None:
-        self.policy.note_primary(self.primary.name)
+        self.policy.note_primary(self.primary.name, self._epoch)
         self.primary.keys.share(set(self.policy.shares))
         for site in self.sites.values():
             if site.absence:
@@ -161,7 +162,7 @@ class Model:
             self._adopt(site, self.policy)
             if site is not self.primary:
                 shares = self.policy.shares_with(site.name, is_branch=site.is_branch)
-                site.keys.follow(self.primary.keys, shares)
+                site.keys.follow(self.primary.keys, list(shares))
         for route, connection in list(self.connections.items()):
             if route.called in self.sites[route.target].expelled:
                 del self.connections[route]  # That sidecar gets no more changes.
@@ -352,6 +353,7 @@ class Model:
     def confine(self, name: str) -> None:
         site = self._present(name)
         precondition(not (site.is_relay or site.is_branch), "it is a relay or a branch")
+        precondition(not any(other.absence for other in self.sites.values()), "a site is away")
         site.is_branch = True
         site.snapshots.clear()
         self._allow_to_end(lambda route: route.origin != route.target)
@@ -392,6 +394,7 @@ class Model:
         if flags:
             self._leave(self.primary, "off")
         self.primary = site
+        self._epoch += 1
 
     def snapshot(self, name: str) -> None:
         site = self._present(name)

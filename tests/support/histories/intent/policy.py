@@ -9,6 +9,7 @@ An entry is known by its name alone. Its content is a small dictionary:
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import permutations
 from typing import NamedTuple
@@ -19,6 +20,8 @@ Entries = dict[str, Content]
 DESTINATIONS = ("db", "web", "*")
 SHARES = ("prices", "extra")
 MESH = "mesh"
+PREFIXES = ("prices/", "prices/eu/", "prices/us/")
+"""An entry of shared keys has one of these."""
 
 
 class Refused(Exception):
@@ -71,7 +74,9 @@ class Policy:
     records: dict[str, Record] = field(default_factory=dict)
     """By directory. No entry is in two records."""
     holders: dict[str, set[str]] = field(default_factory=dict)
-    """By shared prefix: its present and former primaries, unless its entry includes them."""
+    """For each of `PREFIXES`: the primaries that have shared it, unless an entry has included them."""
+    epoch: int = 0
+    """The number of promotions before `holders` was last updated."""
     disconnects: set[Disconnect] = field(default_factory=set)
     tokens: set[str] = field(default_factory=set)
 
@@ -105,24 +110,29 @@ class Policy:
         """The entries of shared keys, by prefix."""
         return {row["prefix"]: row for name, row in self.entries.items() if name in SHARES}
 
-    def note_primary(self, primary: str) -> None:
-        """A primary goes on getting the keys after a promotion, and after edits of their prefix."""
-        earlier = self.holders
-        self.holders = {}
-        for prefix, share in self.shares.items():
-            overlapping = (
-                old for old in earlier if old.startswith(prefix) or prefix.startswith(old)
-            )
-            sites = {primary}.union(*(earlier[old] for old in overlapping))
-            self.holders[prefix] = {site for site in sites if not _includes(share, {site})}
+    def note_primary(self, primary: str, epoch: int) -> None:
+        """A former primary goes on getting the keys that it has shared, until an entry includes it.
 
-    def shares_with(self, site: str, *, is_branch: bool) -> list[Content]:
-        names = {site, "branches"} if is_branch else {site}
-        return [
-            share
-            for prefix, share in self.shares.items()
-            if _includes(share, names) or site in self.holders[prefix]
-        ]
+        That lasts through edits. It also outlasts the end of the sharing, but only until the next promotion.
+        """
+        if epoch != self.epoch:
+            shared = tuple(self.shares)
+            self.holders = {
+                part: row for part, row in self.holders.items() if part.startswith(shared)
+            }
+            self.epoch = epoch
+        for prefix, share in self.shares.items():
+            parts = [part for part in PREFIXES if part.startswith(prefix)]
+            sites = {primary}.union(*(self.holders.get(part, ()) for part in parts))
+            self.holders |= dict.fromkeys(parts, {s for s in sites if not _includes(share, {s})})
+
+    def shares_with(self, site: str, *, is_branch: bool) -> Iterator[Content]:
+        """Yields the entries whose keys a secondary gets. They overwrite only in sites that they include."""
+        for prefix, share in self.shares.items():
+            if _includes(share, {site, "branches"} if is_branch else {site}):
+                yield share
+            elif site in self.holders[prefix]:
+                yield {"prefix": prefix}
 
 
 def _includes(share: Content, names: set[str]) -> bool:
