@@ -1,11 +1,22 @@
-"""Runs the demo with a fault in its agents, to show that its checks can fail."""
+"""Plants faults in the product, to show that the checks of the demo and of histories can fail."""
 
 from __future__ import annotations
 
 import os
 import subprocess
 import sys
+from contextlib import AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from msgspec import structs
+
+from proconsul.domain.branch_config import entries
+from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
+from proconsul.federation.shared_keys import obstacles
+from proconsul.gitops.ownership import Ownership
 
 _DIAL_DIRECTLY = """
 import json, pathlib, socket, sys
@@ -24,3 +35,38 @@ def demo_with_a_direct_dial(directory: Path, network: str) -> subprocess.Complet
     argv = [sys.executable, "-m", "proconsul", "dev", "-once", network, "-dir", str(directory)]
     environment = {**os.environ, "PYTHONPATH": str(directory)}
     return subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
+
+
+# Release 0.3.0 had the following faults. Each is planted in this process, and so in all simulated machines.
+
+
+def export_outlives_apply() -> AbstractContextManager[object]:
+    """An entry that is changed back to its exported version looks untouched, so `apply` overwrites it."""
+    original = Ownership.of
+
+    def compare_with_export(directory: Any, records: Any, stored: Any) -> Ownership:
+        revision = original(directory, records, stored).record.revision
+        manifest = structs.replace(directory.manifest, revision=revision)
+        return original(replace(directory, manifest=manifest), records, stored)
+
+    return mock.patch.object(Ownership, "of", compare_with_export)
+
+
+def disconnect_misses_branches() -> AbstractContextManager[object]:
+    """A branch's copy of the entry `mesh` lacks the requests of `intention disconnect`."""
+    return mock.patch.object(entries, "disconnects_for_branch", return_value={})
+
+
+def former_primary_gets_no_copy() -> AbstractContextManager[object]:
+    """A former primary that the entry does not include accepts writes to the shared keys."""
+    return mock.patch.object(SharedKeysConfigEntry, "omitted", return_value=None)
+
+
+def edit_freezes_copies() -> AbstractContextManager[object]:
+    """A site takes the keys that it has copied under another prefix for its own."""
+    original = obstacles._descended
+
+    def with_same_prefix(share: Any, provenance: Any) -> Any:
+        return original(share, [row for row in provenance if row.prefix == share.prefix])
+
+    return mock.patch.object(obstacles, "_descended", with_same_prefix)

@@ -124,7 +124,8 @@ class Policy:
         for prefix, share in self.shares.items():
             parts = [part for part in PREFIXES if part.startswith(prefix)]
             sites = {primary}.union(*(self.holders.get(part, ()) for part in parts))
-            self.holders |= dict.fromkeys(parts, {s for s in sites if not _includes(share, {s})})
+            for part in parts:
+                self.holders[part] = {site for site in sites if not _includes(share, {site})}
 
     def shares_with(self, site: str, *, is_branch: bool) -> Iterator[Content]:
         """Yields the entries whose keys a secondary gets. They overwrite only in sites that they include."""

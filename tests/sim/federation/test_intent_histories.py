@@ -1,0 +1,75 @@
+"""A command that succeeds has taken effect, and the histories that check this find the faults of 0.3.0."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import NamedTuple
+
+import pytest
+
+from tests.support import planted_faults
+from tests.support.histories.generator import History, generate
+from tests.support.histories.intent.commands import Commands
+from tests.support.histories.intent.generator import INTENT_SEEDS
+from tests.support.histories.runner import play
+
+SHORT = History.parse(
+    "500000 single:relay single:relay single:branch:outbound-only;"
+    " put dc1 prices/eu/milk 1 +0; put dc1 prices/index 5 +0; write dc1 db *=allow +0; export dc1 ops +0;"
+    " edit ops db *=allow branches:web=allow +0; edit ops prices prefix=prices/eu/ to=branches,dc2 +0;"
+    " apply dc2 ops +3;"
+    " delete dc1 branches:web db +0; apply dc1 ops +0; deny dc1 web db +0; disconnect dc1 web db +3;"
+    " edit team extra prefix=prices/ to=* +0; apply dc1 team +0;"
+    " write dc1 prices prefix=prices/ to=branches,dc2 +0; put dc1 prices/eu/milk 2 +3;"
+    " promote dc2 +3; put dc1 prices/eu/milk 3 +0; put dc2 prices/eu/milk 4 +0"
+)
+"""It meets each of the planted faults."""
+
+
+class Fault(NamedTuple):
+    plant: Callable[[], AbstractContextManager[object]]
+    seed: int
+    """One of the generated histories that find it."""
+    symptom: str
+
+
+FAULTS = [
+    Fault(planted_faults.export_outlives_apply, 500000, "apply should fail, but succeeds"),
+    Fault(planted_faults.disconnect_misses_branches, 500000, "has disconnected it"),
+    Fault(planted_faults.former_primary_gets_no_copy, 500000, "put should fail, but succeeds"),
+    Fault(planted_faults.edit_freezes_copies, 500000, "has {'prices/"),
+]
+each_fault = pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.plant.__name__)
+
+
+def assert_passes(history: History) -> None:
+    outcome = play(history)
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)
+    assert outcome.counts["stayed open"]
+
+
+def test_each_command_of_a_short_history_has_its_effect() -> None:
+    assert_passes(SHORT)
+
+
+@pytest.mark.extended
+@each_fault
+def test_a_generated_history_fails_only_with_the_planted_fault(fault: Fault) -> None:
+    history = generate(fault.seed)
+    with fault.plant():
+        assert fault.symptom in play(history).failure
+    assert_passes(history)
+
+
+@pytest.mark.extended
+@each_fault
+def test_the_short_history_finds_the_planted_fault(fault: Fault) -> None:
+    with fault.plant():
+        assert fault.symptom in play(SHORT).failure
+
+
+def test_sixty_seeds_have_every_kind_of_step() -> None:
+    kinds = {step.split()[0] for seed in INTENT_SEEDS[:60] for step in generate(seed).steps}
+    assert kinds == {name for name in vars(Commands) if not name.startswith("_")}
