@@ -28,12 +28,12 @@ INTENT_LAYOUTS = {
     "single:relay single:relay single:branch single:branch:outbound-only": 1,
 }
 EPISODE_WEIGHTS = {
-    "commit": 6, "pipeline": 4, "export": 2, "by_hand": 3, "incident": 5, "disconnect": 3, "token": 1,
-    "share": 5, "price": 2, "local_key": 2, "withdrawal": 2, "revocation": 2, "replacement": 1,
-    "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3, "confinement": 3,
+    "commit": 10, "pipeline": 2, "export": 2, "by_hand": 3, "incident": 5, "disconnect": 3, "token": 1,
+    "share": 6, "price": 1, "local_key": 2, "withdrawal": 2, "revocation": 2, "replacement": 1,
+    "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3, "confinement": 9,
 }  # fmt: skip
 """An episode is a method of `_Generator`, and has a few steps that belong together."""
-STEPS = 32
+STEPS = 30
 SPREAD_S = 3
 """A command has taken effect in all present sites after this time."""
 KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
@@ -109,7 +109,9 @@ class _Generator:
             return {"only": "yes"}
         if entry in SHARES:
             sites = "*", "*", "branches,dc2", "branches,dc2", "dc1,dc2", "dc3", "dc2,dc3"
-            share = {"prefix": rng.choice(PREFIXES), "to": rng.choice(sites)}
+            others = [prefix for prefix in PREFIXES if prefix != content.get("prefix")]
+            prefix = rng.choice(others if self._happens(0.6) else PREFIXES)
+            share = {"prefix": prefix, "to": rng.choice(sites)}
             if content and self._happens(0.6):
                 share["to"] = content["to"]
             return share | ({"overwrite": "yes"} if self._happens(0.15) else {})
@@ -144,14 +146,14 @@ class _Generator:
 
     def commit(self) -> None:
         """Somebody edits files, and the pipeline applies them. It may run again after an undoing by hand."""
-        directory = self._rng.choices(DIRECTORIES, (3, 2))[0]
+        directory = self._rng.choices(DIRECTORIES, (2, 1))[0]
         files = self._model.directories[directory].files
         for entry in dict.fromkeys(self._entry() for _ in range(self._rng.choice((1, 1, 2)))):
             content = self._edited(entry, files.get(entry, {}))
             self._take("edit", directory, entry, *_fields(content), pause_s=0)
         before = self._model.policy.entries.get(entry, {})
         self.pipeline(directory)
-        if self._happens(0.6):
+        if self._happens(0.4):
             return
         added = self._model.policy.entries.get(entry, {}).keys() - before.keys()
         if entry in DESTINATIONS and len(added) == 1:
@@ -217,15 +219,23 @@ class _Generator:
     # -- keys
 
     def share(self) -> None:
-        """An entry is edited while a price changes."""
-        entry = self._rng.choices(SHARES, (4, 1))[0]
-        content = self._edited(entry, self._model.policy.entries.get(entry, {}))
+        """An entry is edited while one of its prices changes. A site may be cut off meanwhile."""
+        entry = self._rng.choices(SHARES, (6, 1))[0]
+        before = self._model.policy.entries.get(entry, {})
+        content = self._edited(entry, before)
+        prefix = max((side.get("prefix", "") for side in (before, content)), key=len)
+        away = self._site() if self._happens(0.3) else ""
+        if away:
+            self._take("leave", away, "cut", pause_s=0)
         self._take("write", self._at(), entry, *_fields(content), pause_s=0)
-        self.price()
+        self.price(prefix=prefix)
+        if away:
+            self._take("come_back", away)
 
-    def price(self, at: str = "") -> None:
+    def price(self, at: str = "", prefix: str = "") -> None:
+        key = self._rng.choice([key for key in KEYS if key.startswith(prefix)])
         value = [] if self._happens(0.15) else [next(self._prices)]
-        self._take("put", at or self._model.primary.name, self._rng.choice(KEYS), *value)
+        self._take("put", at or self._model.primary.name, key, *value)
 
     def local_key(self) -> None:
         self.price(self._site())
@@ -233,11 +243,13 @@ class _Generator:
     # -- machines and sites
 
     def withdrawal(self) -> None:
-        site = self._model.sites[self._site()]
-        if site.withdrawn:
-            self._take("grant", site.name, min(site.withdrawn))
-        else:
-            self._take("withdraw", site.name, self._rng.choice(SERVICES))
+        site = self._site()
+        service = self._rng.choice(SERVICES)
+        self._take("withdraw", site, service)
+        if self._happens(0.3):
+            self.restore()
+        if self._happens(0.6):
+            self._take("grant", site, service)
 
     def revocation(self) -> None:
         """The next such episode replaces the revoked machine."""
