@@ -29,7 +29,8 @@ from proconsul.mesh.config_entries.transition import EntryKey
 from proconsul.state.tables import entry_key
 
 UNKNOWN_DIGEST = "unknown"
-"""Stands for the version that release 0.3.0 last applied. It equals no entry, and not its absence either."""
+"""Stands for the version that release 0.3.0 last applied. It equals no entry, and not its absence either.
+Permanent, for stored data."""
 
 
 @dataclass(frozen=True)
