@@ -226,11 +226,10 @@ class Model:
 
     def _at_centre(self, at: str, directory: str = "") -> None:
         """Only a full member changes the policy. A directory's commands also need its token."""
-        site = self._present(at)
+        if self._present(at).is_branch:
+            raise Refused("branch")
         if directory and self.directories[directory].token not in self.policy.tokens:
             raise Refused("ACL not found")
-        if site.is_branch:
-            raise Refused("branch")
 
     # -- steps by hand
 
