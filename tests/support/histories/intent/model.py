@@ -90,6 +90,7 @@ class Model:
         self.connections: dict[Route, Connection] = {}
         self.step = 0
         self._epoch = 0
+        self._has_cut_off = False
         self._spread()
 
     @property
@@ -329,6 +330,7 @@ class Model:
 
     def _cut_off(self, site: Site, services: tuple[str, ...]) -> None:
         """Envoy also closes the connections that it cannot tell from those of the services (ADR 62)."""
+        self._has_cut_off = True
         self._allow_to_end(
             lambda route: (
                 route.caller in services
@@ -356,6 +358,10 @@ class Model:
         site.is_branch = True
         site.snapshots.clear()
         self._allow_to_end(lambda route: route.origin != route.target)
+        if (
+            self._has_cut_off
+        ):  # It repeats the effect of earlier withdrawals and revocations (ADR 62).
+            self._allow_to_end(lambda route: route.target == name)
         for route, connection in self.connections.items():
             if route.origin == name != route.target:
                 connection.must_end = "its caller's site was confined"
