@@ -35,10 +35,10 @@ class Fault(NamedTuple):
 
 
 FAULTS = [
-    Fault(planted_faults.export_outlives_apply, 500000, "apply should fail, but succeeds"),
-    Fault(planted_faults.disconnect_misses_branches, 500000, "has disconnected it"),
-    Fault(planted_faults.former_primary_gets_no_copy, 500000, "put should fail, but succeeds"),
-    Fault(planted_faults.edit_freezes_copies, 500000, "has {'prices/"),
+    Fault(planted_faults.export_outlives_apply, 500016, "apply should fail, but succeeds"),
+    Fault(planted_faults.disconnect_misses_branches, 500001, "has disconnected it"),
+    Fault(planted_faults.former_primary_gets_no_copy, 500007, "put should fail, but succeeds"),
+    Fault(planted_faults.edit_freezes_copies, 500005, "has {'prices/"),
 ]
 each_fault = pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.plant.__name__)
 

@@ -17,8 +17,9 @@ from tests.support.histories.innocent_generator import (
     INNOCENT_SEEDS,
     innocent_steps,
 )
+from tests.support.histories.intent.calls import Site
 from tests.support.histories.intent.generator import INTENT_LAYOUTS, INTENT_SEEDS, intent_steps
-from tests.support.histories.intent.model import Model, Site
+from tests.support.histories.intent.model import Model
 
 SHAPES = {
     "single": ("server,gateway",),

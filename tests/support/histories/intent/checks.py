@@ -14,9 +14,10 @@ from typing import Any
 
 from proconsul.net import tcp
 from proconsul.util.errors import ProconsulError
+from tests.support.histories.intent.calls import Route
 from tests.support.histories.intent.commands import KINDS, Commands, document_of
-from tests.support.histories.intent.model import Model, Route
-from tests.support.histories.intent.policy import MESH, Refused
+from tests.support.histories.intent.model import Model
+from tests.support.histories.intent.policy import DEFAULTS, MESH, Refused
 from tests.support.histories.steps import Steps
 from tests.support.simulation import shared_keys
 from tests.support.simulation.federation import Federation
@@ -106,7 +107,7 @@ class IntentChecks:
 
     def compare(self, *, is_last: bool = False) -> None:
         """Raises `AssertionError` or `SafetyViolation` unless the federation is as the model says."""
-        samples = len(list(self._model.routes())) if is_last else SAMPLES
+        samples = len(list(self._model.calls.routes())) if is_last else SAMPLES
 
         def agrees() -> bool:
             self._entries_agree()
@@ -122,13 +123,14 @@ class IntentChecks:
         if is_last:
             self._federation.until(self._findings_agree, RECOVERY_S)
         self._is_recovering = False
-        for route, connection in self._model.connections.items():
+        for route, connection in self._model.calls.connections.items():
             connection.may_end &= bool(self._model.sites[route.target].absence)
 
     def _entries_agree(self) -> None:
         primary = self._federation.server()
         live = _by_name([row for kind in KINDS for row in primary.get(f"/v1/config/{kind}")])
-        meant = _by_name([document_of(*entry) for entry in self._model.policy.entries.items()])
+        entries = self._model.policy.entries
+        meant = _by_name([document_of(name, entries[name]) for name in entries.keys() - {DEFAULTS}])
         assert live == meant, f"the primary has the entries {live}, and not {meant}"
 
     def _sites_agree(self) -> None:
@@ -159,7 +161,7 @@ class IntentChecks:
         return {route: task.result() for route, task in tasks.items()}
 
     def _connections_agree(self) -> None:
-        connections = self._model.connections
+        connections = self._model.calls.connections
         for route in self._open.keys() - connections.keys():
             self._open.pop(route).close()
         for route, is_open in self._exchange(self._open).items():
@@ -177,23 +179,25 @@ class IntentChecks:
 
     def _calls_agree(self, samples: int) -> None:
         """Tries the calls whose outcome is not known yet, and a sample of all. Those that pass stay open."""
-        model = self._model
+        expected = self._model.calls
         services = self._commands.services
-        routes = list(model.routes())
-        self._refused = {route for route in self._refused if not model.passes(route)}
-        unknown = [r for r in routes if r not in (self._open if model.passes(r) else self._refused)]
+        routes = list(expected.routes())
+        self._refused = {route for route in self._refused if not expected.passes(route)}
+        unknown = [
+            r for r in routes if r not in (self._open if expected.passes(r) else self._refused)
+        ]
         chosen = dict.fromkeys(unknown + self._rng.sample(routes, min(samples, len(routes))))
         calls = {route: _Call(services[route[:2]], services[route[2:]]) for route in chosen}
         wrong = []
         for route, has_passed in self._exchange(calls).items():
             self.counts["passed" if has_passed else "denied"] += 1
-            if has_passed != model.passes(route):
+            if has_passed != expected.passes(route):
                 wrong.append(f"{route} {'passes' if has_passed else 'fails'}")
             elif not has_passed:
                 self._refused.add(route)
             elif route not in self._open:
                 self._open[route] = calls.pop(route)
-                model.note_opened(route)
+                expected.note_opened(route, self._model.step)
         for call in calls.values():
             call.close()
         assert not wrong, f"against the operator's intent, the call from {', and '.join(wrong)}"

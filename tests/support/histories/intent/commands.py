@@ -9,7 +9,8 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-from tests.support.histories.intent.model import CALLS, DIRECTORIES, SERVICES, Model, content_of
+from tests.support.histories.intent.calls import CALLS, SERVICES
+from tests.support.histories.intent.model import DIRECTORIES, Model, content_of
 from tests.support.histories.intent.policy import MESH, SHARES, Content
 from tests.support.histories.operator import UNCONFIRMED
 from tests.support.histories.steps import Steps

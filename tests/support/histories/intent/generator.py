@@ -6,7 +6,8 @@ import random
 from contextlib import suppress
 from itertools import count
 
-from tests.support.histories.intent.model import DIRECTORIES, SERVICES, Model, Route
+from tests.support.histories.intent.calls import SERVICES, Route
+from tests.support.histories.intent.model import DIRECTORIES, Model
 from tests.support.histories.intent.policy import (
     DESTINATIONS,
     MESH,
@@ -87,12 +88,14 @@ class _Generator:
 
     def _route(self) -> Route:
         """Returns a call, which usually passes."""
-        routes = list(self._model.routes())
-        return self._rng.choices(routes, [1 if self._model.passes(r) else 0.1 for r in routes])[0]
+        routes = list(self._model.calls.routes())
+        return self._rng.choices(
+            routes, [1 if self._model.calls.passes(r) else 0.1 for r in routes]
+        )[0]
 
     def _source(self, route: Route | None = None) -> str:
         """Returns a source that admits the route's caller, or by default any caller."""
-        route = route or self._rng.choice(list(self._model.routes()))
+        route = route or self._rng.choice(list(self._model.calls.routes()))
         is_branch = self._model.sites[route.origin].is_branch
         places = [f"dc:{route.origin}/", *["branches:" if is_branch else ""] * 2]
         return self._rng.choice(places) + ("*" if self._happens(0.25) else route.caller)

@@ -6,73 +6,15 @@ present state. In both cases it changes nothing. The argument `at` is the site w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from copy import deepcopy
-from dataclasses import dataclass, field
-from itertools import product
-from typing import NamedTuple
 
+from tests.support.histories.intent.calls import SERVICES, Calls, Site
 from tests.support.histories.intent.directory import Directory
 from tests.support.histories.intent.keys import Keys
-from tests.support.histories.intent.policy import (
-    Caller,
-    Content,
-    Disconnect,
-    Policy,
-    Refused,
-)
+from tests.support.histories.intent.policy import DEFAULTS, Content, Disconnect, Policy, Refused
 from tests.support.histories.preconditions import precondition
 
-SERVICES = ("db", "web")
-CALLS = (("web", "db"), ("db", "db"), ("db", "web"))
-"""The caller and the called service. Every site runs both services, and calls every site."""
 DIRECTORIES = ("ops", "team")
-ANY_OTHER = "other"
-"""A service or site that no intention names."""
-
-
-class Route(NamedTuple):
-    origin: str
-    caller: str
-    target: str
-    called: str
-
-    def __str__(self) -> str:
-        return f"{self.caller}.{self.origin} to {self.called}.{self.target}"
-
-
-@dataclass
-class Connection:
-    """An open connection. It must stay open unless a step has given a reason to end it."""
-
-    opened: int
-    """The number of the step after which it was opened."""
-    is_shared: bool
-    """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs (ADR 49)."""
-    is_general: bool
-    """True if its service could call from any full member then, which Envoy cannot tell apart (ADR 63)."""
-    may_end: bool = False
-    must_end: str = ""
-    """The reason."""
-
-
-@dataclass
-class Site:
-    name: str
-    is_branch: bool
-    is_relay: bool
-    has_client: bool
-    """True if its services run on a client machine, and not on its server."""
-    absence: str = ""
-    """It is "off", "cut" off, "removed", or present. A removed site keeps running."""
-    policy: Policy = field(default_factory=Policy)
-    """The primary's policy when the site was last present."""
-    keys: Keys = field(default_factory=Keys)
-    withdrawn: set[str] = field(default_factory=set)
-    is_revoked: bool = False
-    expelled: set[str] = field(default_factory=set)
-    """The services that were withdrawn or revoked when the site was last present."""
-    snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
 
 
 def content_of(fields: tuple[str, ...]) -> Content:
@@ -86,8 +28,9 @@ class Model:
         self.sites = {site.name: site for site in sites}
         self.primary = sites[0]
         self.directories = {name: Directory(name, f"{name}0") for name in DIRECTORIES}
+        self.policy.entries[DEFAULTS] = {"gateways": "local"}
         self.policy.tokens = {directory.token for directory in self.directories.values()}
-        self.connections: dict[Route, Connection] = {}
+        self.calls = Calls(self.sites)
         self.step = 0
         self._epoch = 0
         self._has_cut_off = False
@@ -103,56 +46,6 @@ class Model:
         getattr(self, kind)(*arguments)
         self._spread()
 
-    # -- what is expected
-
-    def routes(self) -> Iterator[Route]:
-        """Yields the calls that the network can carry, except between two sidecars that get no changes."""
-        for origin, target, (caller, called) in product(
-            self.sites.values(), self.sites.values(), CALLS
-        ):
-            is_local = origin is target and origin.absence != "off"
-            is_carried = is_local or (origin.absence in ("", "removed") and not target.absence)
-            if is_carried and not (caller in origin.expelled and called in target.expelled):
-                yield Route(origin.name, caller, target.name, called)
-
-    def passes(self, route: Route) -> bool:
-        is_expelled = route.called in self.sites[route.target].expelled
-        return self._allows(route) and not (is_expelled or self._has_expelled_caller(route))
-
-    def note_opened(self, route: Route) -> None:
-        is_shared = self._allows_any(route, (ANY_OTHER,))
-        self.connections[route] = Connection(self.step, is_shared, self._allows_namesake(route))
-
-    def _has_expelled_caller(self, route: Route) -> bool:
-        origin = self.sites[route.origin]
-        is_removed = origin.absence == "removed" and route.origin != route.target
-        return is_removed or route.caller in origin.expelled
-
-    def _caller(self, route: Route) -> Caller:
-        is_branch = self.sites[route.origin].is_branch
-        return Caller(route.caller, route.origin, is_branch, route.origin == route.target)
-
-    def _allows(self, route: Route) -> bool:
-        return self.sites[route.target].policy.allows(self._caller(route), route.called)
-
-    def _allows_namesake(self, route: Route) -> bool:
-        """Returns True if the call is admitted as one of any full member, whatever its site."""
-        namesake = Caller(route.caller, ANY_OTHER, is_branch=False, is_local=False)
-        policy = self.sites[route.target].policy
-        return not self._caller(route).is_confined and policy.allows(namesake, route.called)
-
-    def _allows_any(self, route: Route, services: tuple[str, ...]) -> bool:
-        """Returns True if one of the services may call from a site that shares the route's filter chain.
-
-        Each branch has chains of its own in the other sites. All remaining callers share theirs.
-        """
-        alike = [route._replace(origin=name) for name in self.sites]
-        unconfined = [other for other in alike if not self._caller(other).is_confined]
-        group = [route] if self._caller(route).is_confined else unconfined
-        return any(
-            self._allows(other._replace(caller=name)) for other in group for name in services
-        )
-
     def _spread(self) -> None:
         self.policy.note_primary(self.primary.name, self._epoch)
         self.primary.keys.share(set(self.policy.shares))
@@ -164,62 +57,12 @@ class Model:
             if site is not self.primary:
                 shares = self.policy.shares_with(site.name, is_branch=site.is_branch)
                 site.keys.follow(self.primary.keys, list(shares))
-        for route, connection in list(self.connections.items()):
-            if route.called in self.sites[route.target].expelled:
-                del self.connections[route]  # That sidecar gets no more changes.
-            else:
-                self._review(route, connection)
-
-    def _review(self, route: Route, connection: Connection) -> None:
-        """Follows "Open connections" in docs/tutorials/mesh.md."""
-        has_namesakes = self._allows_namesake(route)
-        if self._has_expelled_caller(route):
-            connection.must_end = "its caller was withdrawn, revoked or removed"
-        elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
-            connection.must_end = "all callers are denied"
-        elif not (self._allows(route) or connection.is_shared or has_namesakes):
-            connection.must_end = "its caller has lost its intention"
-        connection.may_end |= not self.passes(route) or (
-            connection.is_general and not has_namesakes
-        )
+        self.calls.review()
 
     def _adopt(self, site: Site, policy: Policy) -> None:
         for request in policy.disconnects - site.policy.disconnects:
-            self._disconnect(site, request)
+            self.calls.disconnect(site, request)
         site.policy = deepcopy(policy)
-
-    def _disconnect(self, site: Site, request: Disconnect) -> None:
-        """A request that a restore brings back may also close later connections."""
-        for route, connection in self.connections.items():
-            if route.target != site.name or request.destination not in (route.called, "*"):
-                continue
-            if self._caller(route).is_meant_by(request.source) and connection.opened < request.step:
-                connection.must_end = f"step {request.step} has disconnected it"
-            connection.may_end |= connection.is_shared or request.source.endswith(
-                (route.caller, "*")
-            )
-
-    def _allow_to_end(self, is_affected: Callable[[Route], bool]) -> None:
-        for route in filter(is_affected, self.connections):
-            self.connections[route].may_end = True
-
-    def _interrupt(self, site: Site) -> None:
-        """Gives up the connections that cross the site's gateway, and all that it may relay."""
-        self.connections = {
-            route: connection
-            for route, connection in self.connections.items()
-            if route.origin == route.target
-            or not (site.is_relay or site.name in (route.origin, route.target))
-        }
-
-    def _stop(self, site: Site, services: tuple[str, ...]) -> None:
-        """Gives up the connections of these sidecars."""
-        stopped = {(site.name, service) for service in services}
-        self.connections = {
-            route: connection
-            for route, connection in self.connections.items()
-            if stopped.isdisjoint((route[:2], route[2:]))
-        }
 
     def _present(self, name: str) -> Site:
         precondition(not self.sites[name].absence, f"{name} is absent")
@@ -319,7 +162,7 @@ class Model:
         site = self._present(name)
         precondition(service in site.withdrawn and not site.is_revoked, "nothing to undo")
         site.withdrawn.remove(service)
-        self._stop(site, (service,))
+        self.calls.stop(site, (service,))
 
     def revoke(self, name: str) -> None:
         """Revokes the machine of the site's services, which keeps running."""
@@ -331,10 +174,10 @@ class Model:
     def _cut_off(self, site: Site, services: tuple[str, ...]) -> None:
         """Envoy also closes the connections that it cannot tell from those of the services (ADR 62)."""
         self._has_cut_off = True
-        self._allow_to_end(
+        self.calls.allow_to_end(
             lambda route: (
                 route.caller in services
-                or self.connections[route].is_shared
+                or self.calls.connections[route].is_shared
                 or (site.is_branch and route.origin == site.name != route.target)
             )
         )
@@ -344,7 +187,7 @@ class Model:
         site = self._present(name)
         precondition(site.has_client or not site.is_relay, "it is the only server of a relay")
         site.is_revoked = False
-        self._stop(site, SERVICES)
+        self.calls.stop(site, SERVICES)
         if not site.has_client:
             site.keys = Keys()
             site.snapshots.clear()
@@ -357,12 +200,12 @@ class Model:
         precondition(not any(other.absence for other in self.sites.values()), "a site is away")
         site.is_branch = True
         site.snapshots.clear()
-        self._allow_to_end(lambda route: route.origin != route.target)
+        self.calls.allow_to_end(lambda route: route.origin != route.target)
         if (
             self._has_cut_off
         ):  # It repeats the effect of earlier withdrawals and revocations (ADR 62).
-            self._allow_to_end(lambda route: route.target == name)
-        for route, connection in self.connections.items():
+            self.calls.allow_to_end(lambda route: route.target == name)
+        for route, connection in self.calls.connections.items():
             if route.origin == name != route.target:
                 connection.must_end = "its caller's site was confined"
 
@@ -370,9 +213,9 @@ class Model:
         site = self._present(name)
         precondition(not site.is_relay, "it is a relay")
         site.absence = "removed"
-        self._allow_to_end(lambda route: route.target == name != route.origin)
+        self.calls.allow_to_end(lambda route: route.target == name != route.origin)
         if not site.is_branch:
-            self._allow_to_end(lambda route: route.origin != route.target)
+            self.calls.allow_to_end(lambda route: route.origin != route.target)
 
     # -- events
 
@@ -383,9 +226,9 @@ class Model:
 
     def _leave(self, site: Site, absence: str) -> None:
         site.absence = absence
-        self._interrupt(site)
+        self.calls.interrupt(site)
         if absence == "off":
-            self._stop(site, SERVICES)
+            self.calls.stop(site, SERVICES)
 
     def come_back(self, name: str) -> None:
         precondition(self.sites[name].absence in ("off", "cut"), "it is not away")
@@ -415,7 +258,7 @@ class Model:
             keys.known |= site.keys.known
             self._adopt(site, policy)
         else:
-            self._allow_to_end(lambda route: route.target == name)
+            self.calls.allow_to_end(lambda route: route.target == name)
         site.keys = keys
 
 

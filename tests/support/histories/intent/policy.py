@@ -5,6 +5,7 @@ An entry is known by its name alone. Its content is a small dictionary:
     db, web, *       intentions, by source    {"web": "allow", "dc:dc3/*": "deny"}
     prices, extra    shared keys              {"prefix": "prices/", "to": "dc2,branches", "overwrite": "yes"}
     mesh             the entry `mesh`         {"only": "yes"}
+    global           `proxy-defaults`         {"gateways": "local"}, as `setup` has written it
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ Entries = dict[str, Content]
 DESTINATIONS = ("db", "web", "*")
 SHARES = ("prices", "extra")
 MESH = "mesh"
+DEFAULTS = "global"
 PREFIXES = ("prices/", "prices/eu/", "prices/us/")
 """An entry of shared keys has one of these."""
 
