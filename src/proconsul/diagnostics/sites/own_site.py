@@ -197,7 +197,7 @@ class OwnSite:
         if server := next(known, None):
             if not server.has(methods.STATUS_FINDINGS.capability):
                 reason = f"the server {node} runs {server.release.label}, and does not report on its health"
-                remedy = investigate(server.replica.remedy)
+                remedy = investigate("upgrade or replace {node}", node=node)
                 return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
             body = encode(SiteReportRequest(only_server=True))
             try:
@@ -236,7 +236,11 @@ class OwnSite:
         for name in sorted(self._parts.detoured):
             yield routes.DETOUR.found(
                 f"calls to {name} take a detour through a relay",
-                remedy=investigate(f"repair the link from {self._context.datacenter} to {name}"),
+                remedy=investigate(
+                    "repair the link from {here} to {name}",
+                    here=self._context.datacenter,
+                    name=name,
+                ),
             )
 
 
