@@ -216,6 +216,8 @@ class Commands:
         return DONE
 
     def come_back(self, site: str) -> Result:
+        """The gateway restarts first. Its connections could otherwise deliver a state that has passed."""
+        self._federation.of(site)[0].restart("gateway")
         self._cut_absent_sites()
         for machine in self._federation.of(site):
             machine.power_on()

@@ -11,7 +11,14 @@ from copy import deepcopy
 from tests.support.histories.intent.calls import SERVICES, Calls, Site
 from tests.support.histories.intent.directory import Directory
 from tests.support.histories.intent.keys import Keys
-from tests.support.histories.intent.policy import DEFAULTS, Content, Disconnect, Policy, Refused
+from tests.support.histories.intent.policy import (
+    DEFAULTS,
+    MESH,
+    Content,
+    Disconnect,
+    Policy,
+    Refused,
+)
 from tests.support.histories.preconditions import precondition
 
 DIRECTORIES = ("ops", "team")
@@ -108,6 +115,8 @@ class Model:
         """Replaces an entry. Without fields, it deletes it."""
         self._at_centre(at)
         self.policy.change({entry: content_of(fields)})
+        if entry == MESH and not fields:  # A site that is away never gets these requests (ADR 49).
+            self.policy.disconnects.clear()
 
     def put(self, at: str, key: str, value: str = "") -> None:
         """Writes a key in this site. Without a value, it deletes it."""
