@@ -1,0 +1,142 @@
+"""The global data as the operator means it: config entries, the records of directories, and tokens.
+
+An entry is known by its name alone. Its content is a small dictionary:
+
+    db, web, *       intentions, by source    {"web": "allow", "dc:dc3/*": "deny"}
+    prices, extra    shared keys              {"prefix": "prices/", "to": "dc2,branches", "overwrite": "yes"}
+    mesh             the entry `mesh`         {"only": "yes"}
+    global           `proxy-defaults`         {"gateways": "local"}, as `setup` has written it
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import permutations
+from typing import NamedTuple
+
+Content = dict[str, str]
+Entries = dict[str, Content]
+
+DESTINATIONS = ("db", "web", "*")
+SHARES = ("prices", "extra")
+MESH = "mesh"
+DEFAULTS = "global"
+PREFIXES = ("prices/", "prices/eu/", "prices/us/")
+"""An entry of shared keys has one of these."""
+
+
+class Refused(Exception):
+    """The command must fail and change nothing. The argument is a pattern for what it prints."""
+
+
+class Caller(NamedTuple):
+    """A service, as the proxies of one site see it."""
+
+    service: str
+    site: str
+    is_branch: bool
+    is_local: bool
+
+    @property
+    def is_confined(self) -> bool:
+        """True if only a source that names its site or all branches can admit it."""
+        return self.is_branch and not self.is_local
+
+    def sources(self, service: str) -> list[str]:
+        """Returns the sources with this service that fit the caller's site, the most specific first."""
+        group = [f"branches:{service}"] if self.is_branch else []
+        return [f"dc:{self.site}/{service}", *group, service]
+
+    def is_meant_by(self, source: str) -> bool:
+        """Returns True if a denial or a disconnect with this source concerns the caller."""
+        return source in (*self.sources(self.service), *self.sources("*"))
+
+
+class Disconnect(NamedTuple):
+    step: int
+    """The number of the step that requested it."""
+    source: str
+    destination: str
+
+
+class Record(NamedTuple):
+    """What a directory has last applied."""
+
+    step: int
+    """The number of the step that last changed it, or 0."""
+    entries: Entries
+
+
+@dataclass
+class Policy:
+    """What the primary replicates, and a restore rewinds."""
+
+    entries: Entries = field(default_factory=dict)
+    records: dict[str, Record] = field(default_factory=dict)
+    """By directory. No entry is in two records."""
+    holders: dict[str, set[str]] = field(default_factory=dict)
+    """For each of `PREFIXES`: the primaries that have shared it, unless an entry has included them."""
+    epoch: int = 0
+    """The number of promotions before `holders` was last updated."""
+    disconnects: set[Disconnect] = field(default_factory=set)
+    tokens: set[str] = field(default_factory=set)
+
+    def allows(self, caller: Caller, destination: str) -> bool:
+        """Decides a call by the precedence in docs/how-to/branches.md. The default is to deny."""
+        for name in (destination, "*"):
+            actions = self.entries.get(name, {})
+            ranked = [*caller.sources(caller.service), *caller.sources("*")]
+            if actions.get(whole_site := f"dc:{caller.site}/*") == "deny":
+                ranked.insert(1, whole_site)
+            for source in ranked:
+                if actions.get(source) == "deny":
+                    return False
+                if source in actions and (":" in source or not caller.is_confined):
+                    return True
+        return False
+
+    def change(self, changes: Entries) -> None:
+        """Writes all these entries or none. An empty content deletes one."""
+        entries = {name: content for name, content in (self.entries | changes).items() if content}
+        prefixes = [entries[name]["prefix"] for name in SHARES if name in entries]
+        if any(first.startswith(second) for first, second in permutations(prefixes, 2)):
+            raise Refused("overlap")
+        self.entries = entries
+
+    def owner_of(self, name: str) -> str:
+        return next((owner for owner, record in self.records.items() if name in record.entries), "")
+
+    @property
+    def shares(self) -> dict[str, Content]:
+        """The entries of shared keys, by prefix."""
+        return {row["prefix"]: row for name, row in self.entries.items() if name in SHARES}
+
+    def note_primary(self, primary: str, epoch: int) -> None:
+        """A former primary goes on getting the keys that it has shared, until an entry includes it.
+
+        That lasts through edits. It also outlasts the end of the sharing, but only until the next promotion.
+        """
+        if epoch != self.epoch:
+            shared = tuple(self.shares)
+            self.holders = {
+                part: row for part, row in self.holders.items() if part.startswith(shared)
+            }
+            self.epoch = epoch
+        for prefix, share in self.shares.items():
+            parts = [part for part in PREFIXES if part.startswith(prefix)]
+            sites = {primary}.union(*(self.holders.get(part, ()) for part in parts))
+            for part in parts:
+                self.holders[part] = {site for site in sites if not _includes(share, {site})}
+
+    def shares_with(self, site: str, *, is_branch: bool) -> Iterator[Content]:
+        """Yields the entries whose keys a secondary gets. They overwrite only in sites that they include."""
+        for prefix, share in self.shares.items():
+            if _includes(share, {site, "branches"} if is_branch else {site}):
+                yield share
+            elif site in self.holders[prefix]:
+                yield {"prefix": prefix}
+
+
+def _includes(share: Content, names: set[str]) -> bool:
+    return not {"*", *names}.isdisjoint(share["to"].split(","))
