@@ -6,17 +6,14 @@ import os
 import subprocess
 import sys
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from msgspec import structs
-
 from proconsul.domain.branch_config import entries
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys import obstacles
-from proconsul.gitops.ownership import Ownership
+from proconsul.gitops import ownership
 
 _DIAL_DIRECTLY = """
 import json, pathlib, socket, sys
@@ -42,14 +39,7 @@ def demo_with_a_direct_dial(directory: Path, network: str) -> subprocess.Complet
 
 def export_outlives_apply() -> AbstractContextManager[object]:
     """An entry that is changed back to its exported version looks untouched, so `apply` overwrites it."""
-    original = Ownership.of
-
-    def compare_with_export(directory: Any, records: Any, stored: Any) -> Ownership:
-        revision = original(directory, records, stored).record.revision
-        manifest = structs.replace(directory.manifest, revision=revision)
-        return original(replace(directory, manifest=manifest), records, stored)
-
-    return mock.patch.object(Ownership, "of", compare_with_export)
+    return mock.patch.object(ownership, "_pending_claims", lambda manifest, *_: manifest.exported)
 
 
 def disconnect_misses_branches() -> AbstractContextManager[object]:

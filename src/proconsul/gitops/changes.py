@@ -100,7 +100,8 @@ def compare(files: Versions, stored: Versions, ownership: Ownership, *, prunes: 
             if seen is None:
                 continue
             change = PlannedChange(seen.kind, seen.name, entry, entry, None)
-        if change.changes_entry or change.conflict or change.claim != ownership.recorded.get(key):
+        recorded = ownership.recorded.get(key)
+        if change.changes_entry or change.conflict or not (change.claim == recorded == seen):
             comparison.changes[key] = change
     return comparison
 
@@ -109,7 +110,7 @@ def part_of_directory(
     stored: EntryVersion | None, file: EntryVersion | None, seen: EntryClaim | None
 ) -> EntryVersion | None:
     """Returns a stored entry without what our commands have generated, unless the directory has that too."""
-    if stored is None or (seen and stored.has_digest(seen.digest)):
+    if stored is None or (seen and (seen.has_generated or stored.has_digest(seen.digest))):
         return stored
     if file and generated.would_replace_generated(file, stored):
         return stored
@@ -125,13 +126,21 @@ def _follow_file(
     kind = file.entry.KIND
     name = file.entry.name
     conflict = ""
-    if other := ownership.foreign.get(file.key):
-        conflict = f"belongs to the directory {other[0]} from {other[1].origin}"
+    seen = ownership.seen.get(file.key)
+    if seen is None and file.key in ownership.foreign:
+        owner, claim = ownership.foreign[file.key]
+        conflict = f"belongs to the directory {owner} from {claim.origin}"
+        if not (own_part and file.is_like(own_part)) and (
+            changed := _conflict(claim, own_part, ownership)
+        ):
+            conflict += f", and {changed}"
+    elif stored is None and file.key in ownership.taken_over:
+        conflict = "was taken over by another directory, and then deleted"
     if own_part and file.is_like(own_part):
         claim = ownership.claim(file.entry, own_part.whole_digest)
         return PlannedChange(kind, name, stored, stored, claim, conflict)
-    seen = ownership.seen.get(file.key)
-    conflict = conflict or _conflict(seen, own_part, ownership)
+    if not (own_part and generated.differs_only_by_mark(file, own_part)):
+        conflict = conflict or _conflict(seen, own_part, ownership)
     # A token that sees no key can still compare, and the primary refuses its writes.
     if not (stored and stored.lacks_secrets):
         file = file.with_secrets_of(stored)
@@ -179,9 +188,8 @@ def _conflict(seen: EntryClaim | None, own_part: EntryVersion | None, ownership:
             return f"is managed by {generator}"
         return "already exists, and was not written from this directory"
     if seen.digest == UNKNOWN_DIGEST:
-        return (
-            f"{'differs' if own_part else 'is missing'}, and no version of it has been recorded yet"
-        )
+        state = "differs from the directory" if own_part else "is missing"
+        return f"{state}, and an older release may have applied it without a record"
     if seen.datacenter not in ("", ownership.datacenter):
         return (
             f"belongs to the former primary {seen.datacenter}, where it stays until you delete it,"

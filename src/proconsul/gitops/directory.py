@@ -35,16 +35,22 @@ _SUFFIXES = (".hcl", ".json")
 _STEM_CHARS_MAX = 200
 
 
+class ExportedClaim(EntryClaim, frozen=True, omit_defaults=True):
+    """A version that an export has read, and that the record lacked. An empty digest means no entry."""
+
+    replaces: str = ""
+    """The digest that the record had for the entry at that time, or "" if it had none."""
+
+
 class Manifest(GoStruct, frozen=True, omit_defaults=True):
     """The contents of the file `.directory`."""
 
     id: str
     complete: bool = False
     """True if every entry that people write should be in a directory, so that any other is drift."""
-    revision: str = ""
-    """The revision of the servers' record at the last export."""
-    exported: tuple[EntryClaim, ...] | None = None
-    """What the last export has read, where that differs from the record. None if there was no export."""
+    export: str = ""
+    """The ID of the last export, or "" if there was none."""
+    exported: tuple[ExportedClaim, ...] = ()
 
 
 @dataclass
@@ -145,7 +151,7 @@ def _read_manifest(path: Path) -> Manifest | None:
         text = regular_file.read(path)
     with suppress(msgspec.DecodeError):
         manifest: Manifest = msgspec.json.decode(text, type=prepared(Manifest))
-        kinds = {claim.kind for claim in manifest.exported or ()}
+        kinds = {claim.kind for claim in manifest.exported}
         if DIRECTORY_ID.fullmatch(manifest.id) and kinds <= ENTRY_TYPES.keys():
             return manifest
     raise CommandError(f"{path} is damaged, or from a newer release: restore it from git")

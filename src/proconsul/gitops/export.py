@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from hashlib import sha256
 from pathlib import Path
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.directories import EntryClaim
 from proconsul.gitops.changes import part_of_directory
 from proconsul.gitops.directory import (
     OLDER_EXPORT,
     EntryDirectory,
+    ExportedClaim,
     Manifest,
     write_entry,
     write_manifest,
@@ -23,6 +26,8 @@ from proconsul.gitops.primary import PrimaryState
 from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
+
+_ID_CHARS = 16
 
 
 @dataclass
@@ -101,12 +106,18 @@ def _select(
 def _refuse_edited(
     directory: EntryDirectory, ownership: Ownership, exported: Versions, stale: set[EntryKey]
 ) -> None:
-    """Raises unless each stale file is as it was last exported or applied."""
+    """Raises unless each stale file is as it was last exported or applied, and none would come back."""
     edited = [
         str(directory.paths[key])
         for key in sorted(stale)
         if not _is_unedited(directory.versions[key], ownership.seen.get(key), exported.get(key))
     ]
+    unfiled = exported.keys() - directory.versions.keys()
+    edited += (
+        f"the deleted file of the {exported[key].title}"
+        for key, claim in ownership.seen.items()
+        if directory.has_manifest and claim.digest and key in unfiled
+    )
     if edited:
         raise CommandError(
             f"These files differ from the primary, and may have changes that were never applied:"
@@ -132,8 +143,13 @@ def _note_export(
     for key, version in exported.items():
         if recorded.get(key) != ownership.claim(version.entry, version.whole_digest):
             claims[key] = ownership.claim(version.entry, version.digest)
-    rows = tuple(claims[key] for key in sorted(claims))
-    manifest = Manifest(directory.manifest.id, is_complete, ownership.record.revision, rows)
+    rows = tuple(
+        ExportedClaim(**asdict(claims[key]), replaces=recorded.get(key, EntryClaim()).digest)
+        for key in sorted(claims)
+    )
+    # Repeating an export leaves the file as it is, but one after an `apply` has another ID.
+    export_id = sha256(encode((ownership.record.revision, rows))).hexdigest()[:_ID_CHARS]
+    manifest = Manifest(directory.manifest.id, is_complete, export_id, rows)
     write_manifest(directory, manifest)
     if directory.older_export is not None:
         _remove(directory.root / OLDER_EXPORT)

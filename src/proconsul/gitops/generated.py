@@ -30,11 +30,18 @@ def generator_of(version: EntryVersion) -> str:
     return "proconsul services add" if MANAGED_BY.items() <= meta else ""
 
 
+def differs_only_by_mark(wanted: EntryVersion, stored: EntryVersion) -> bool:
+    """Returns True if a file has the same settings as an entry that a command has written and marked."""
+    unmarked = EntryVersion(replace(stored.entry, meta=None))
+    return stored.entry.meta in (MANAGED_BY, MARK) and wanted.is_like(unmarked)
+
+
 def without_generated(stored: EntryVersion) -> EntryVersion | None:
     """Returns the part of a stored entry that people have written, or None if there is none."""
     if generator_of(stored):
         return None
-    return _with_sources(stored, [row for row in _sources(stored) if not _is_published(row)])
+    written = [row for row in _sources(stored) if not _is_published(row)]
+    return stored if written == _sources(stored) else _with_sources(stored, written)
 
 
 def with_generated(wanted: EntryVersion | None, stored: EntryVersion) -> EntryVersion | None:

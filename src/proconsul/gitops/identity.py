@@ -34,14 +34,14 @@ class Origin(NamedTuple):
     """Where a directory lives."""
 
     name: str
-    is_in_git: bool
+    has_remote: bool
 
     def new_id(self) -> str:
-        """Returns an ID. In git it follows from the origin, because CI may not commit the file that keeps it.
+        """Returns an ID. With a remote it follows from the origin, because CI may not commit the ID's file.
 
-        Elsewhere it is random, because two teams may use the same path on different machines.
+        Otherwise it is random, because two teams may use the same path on different machines.
         """
-        unique = uuid.uuid5(uuid.NAMESPACE_URL, self.name) if self.is_in_git else uuid.uuid4()
+        unique = uuid.uuid5(uuid.NAMESPACE_URL, self.name) if self.has_remote else uuid.uuid4()
         return unique.hex[-_ID_CHARS:]
 
 
@@ -49,12 +49,16 @@ def origin_of(root: Path) -> Origin:
     """Returns the origin of a directory. It reads git's files itself, since CI's images often lack git."""
     path = Path(os.path.realpath(root))
     top = next((up for up in (path, *path.parents) if os.path.lexists(up / ".git")), None)
-    name = str(path) if top is None else str(Path(_repository(top), path.relative_to(top)))
-    return Origin(printable(name)[-CLAIM_CHARS_MAX:], is_in_git=top is not None)
+    name = str(path)
+    remote = ""
+    if top is not None:
+        remote, git = _repository(top)
+        name = str(Path(_location(remote or str(git), top), path.relative_to(top)))
+    return Origin(printable(name)[-CLAIM_CHARS_MAX:], has_remote=bool(remote))
 
 
-def _repository(top: Path) -> str:
-    """Returns the remote of a checkout without its scheme and credentials, or else the repository's path."""
+def _repository(top: Path) -> tuple[str, Path]:
+    """Returns the remote of a checkout, or "", and the directory in which git keeps its files."""
     git = top / ".git"
     with suppress(OSError):
         if git.is_file():  # a submodule, or a further working tree
@@ -62,11 +66,12 @@ def _repository(top: Path) -> str:
         if (git / "commondir").exists():
             git /= _read(git / "commondir").strip()
         if found := _REMOTE.search(_read(git / "config")):
-            return _location(found[1], top)
-    return _location(str(git), top)
+            return found[1], git
+    return "", git
 
 
 def _location(remote: str, top: Path) -> str:
+    """Returns a remote without its scheme and credentials."""
     is_local = remote.startswith(("/", ".", "file://"))
     if not is_local and (url := _URL.fullmatch(remote)):
         location = f"{url['host']}/{url['path']}".lower()

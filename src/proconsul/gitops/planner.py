@@ -25,6 +25,7 @@ from proconsul.util.command_errors import CommandError
 Changes: TypeAlias = Mapping[EntryKey, PlannedChange]
 
 _TOO_LARGE = 413
+_TOO_MANY_VALUES = "the request expands to more than"
 _TIMEOUT_S = 120.0
 
 
@@ -73,12 +74,13 @@ def commit(
     body = {
         "Directory": ownership.record.id,
         "Revision": ownership.record.revision,
+        "Export": ownership.export,
         "Changes": [_request(change, ownership.owner_of(key)) for key, change in changes.items()],
     }
     try:
         return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
     except ApiError as error:
-        if error.status == _TOO_LARGE:
+        if error.status == _TOO_LARGE or _TOO_MANY_VALUES in str(error):
             raise CommandError(
                 f"Nothing was changed, because {len(changes)} changes are too large for one"
                 f" transaction: {error}\nAdd the files in several steps"

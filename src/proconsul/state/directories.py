@@ -8,6 +8,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import (
     DIRECTORIES,
     DIRECTORIES_MAX,
+    EXPORTS_MAX,
     RECORD_BYTES_MAX,
     DirectoryRecord,
     EntryClaim,
@@ -84,7 +85,7 @@ def _change_entry(tx: Transaction, change: TransactionChange) -> None:
 
 
 def _change_records(tx: Transaction, request: EntryTransaction) -> None:
-    """An empty record stays, since its revision tells a directory that its export is out of date."""
+    """An empty record stays, since it tells a directory that its export has been applied."""
     stored = stored_records(tx.t)
     if request.directory not in stored and len(stored) >= DIRECTORIES_MAX:
         _drop_empty(tx, stored)
@@ -94,7 +95,16 @@ def _change_records(tx: Transaction, request: EntryTransaction) -> None:
         claims = [claim for claim in record.claims if _key_of(claim) not in changed]
         if record_id == request.directory:
             claims += (change.claim for change in request.changes if change.claim)
-            record = replace(record, revision=request.next_revision)
+            exports = dict.fromkeys(filter(None, (*record.exports, request.export)))
+            record = replace(
+                record,
+                revision=request.next_revision,
+                taken_over=(),
+                exports=tuple(exports)[-EXPORTS_MAX:],
+            )
+        else:
+            lost = (claim for claim in record.claims if _key_of(claim) in changed)
+            record = replace(record, taken_over=(*record.taken_over, *lost))
         _put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
     tx.bump(DIRECTORY_RECORDS)
     tx.touch(DIRECTORY_RECORDS)

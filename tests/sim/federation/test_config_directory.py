@@ -256,3 +256,43 @@ def test_a_write_of_the_entry_mesh_keeps_the_requests_to_disconnect(federation: 
     _add(federation.directory, {"Kind": "mesh", "Name": "mesh", "Meta": {"team": "ops"}})
     s1.run(f"config write {federation.directory}/mesh-mesh.json")
     assert s1.get("/v1/config/mesh/mesh")["Meta"] == requests | {"team": "ops"}
+
+
+@starts_from(one_server)
+def test_a_token_changes_no_record_in_which_it_has_no_part(federation: Federation) -> None:
+    s1 = federation["s1"]
+    folder = federation.directory / "policy"
+    _add(folder, _allowing("db", "vendor"))
+    s1.run(f"config apply {folder}")
+    s1.run("intention delete vendor db")
+    stranger = _token(s1, "stranger", 'service "DB" { policy = "write" intentions = "write" }')
+    before = _records(s1)
+    victim = before[0]["ID"]
+    own_entry = {"Op": "keep", "Kind": "service-defaults", "Name": "DB"}
+    other_spelling = own_entry | {"Kind": "service-intentions", "Owner": victim}
+    for body in (
+        {"Directory": victim, "Revision": before[0]["Revision"], "Changes": [own_entry]},
+        {"Directory": "own", "Changes": [other_spelling]},
+    ):
+        assert s1.http("PUT", "/v1/internal/config/transaction", body, stranger).status == 403
+    assert _records(s1) == before
+
+
+@starts_from(one_server)
+def test_a_transaction_may_be_larger_than_one_write_but_none_of_its_entries(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+
+    def status_of(count: int, size: int) -> int:
+        meta = {f"key-{n}": "x" * 500 for n in range(size)}
+        entries = [protocol(f"db-{n}") | {"Meta": meta} for n in range(count)]
+        changes = [
+            {"Op": "upsert", "Kind": entry["Kind"], "Name": entry["Name"], "Entry": entry}
+            for entry in entries
+        ]
+        body = {"Directory": "large", "Changes": changes}
+        return s1.http("PUT", "/v1/internal/config/transaction", body).status
+
+    assert status_of(1, 3000) == 400
+    assert status_of(50, 60) == 200

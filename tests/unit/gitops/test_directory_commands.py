@@ -171,7 +171,7 @@ async def test_secret_keys_are_exported_only_on_request_and_never_lost(
     desk.hold(entries)
     shown = (await desk.run("diff", 1)).output + (await desk.run("apply -format=json")).output
     desk.hold([])
-    await desk.run("export")
+    await desk.run("export -force")
     assert not any(secret in shown + str(files(desk)) for secret in secrets)
     for path in desk.root.glob("*/*"):
         path.write_text(json.dumps(json.loads(path.read_text()) | {"Meta": {"a": "b"}}))

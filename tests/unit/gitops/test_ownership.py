@@ -196,9 +196,79 @@ async def test_two_directories_with_one_name_keep_their_entries_apart(
     assert names(desk) == {"web", "db", "shop"}
     desk.hold([protocol("shop"), protocol("db")])
     assert f"from {first}" in await desk.refused("apply")
-    await desk.run("apply -force")
+    await desk.run("apply -take-over")
     desk.root = first
     assert await desk.order(protocol("web")) == []
+
+
+async def test_moving_an_entry_to_another_directory_undoes_no_urgent_change(
+    desk: Desk, tmp_path: Path
+) -> None:
+    await desk.order(allowing("db", "vendor", "web"))
+    await revoke(desk, "vendor", "db")
+    desk.root = tmp_path / "other"
+    desk.root.mkdir()
+    desk.hold([allowing("db", "vendor", "web")])
+    assert ", and has changed since" in await desk.refused("apply")
+    assert "db has changed since" in await desk.refused("apply -take-over")
+    await desk.order(allowing("db", "web"), flags="-take-over")
+
+
+@pytest.mark.parametrize("applied", [[], ["web"]])
+async def test_an_export_that_waits_for_its_merge_outlasts_other_applies(
+    desk: Desk, tmp_path: Path, applied: list[str]
+) -> None:
+    await desk.run("export")
+    files = [allowing("db", source) for source in applied]
+    await desk.order(protocol("web"), *files)
+    main = desk.root
+    await allow(desk, "vendor", "db")
+    desk.root = branch = shutil.copytree(main, tmp_path / "branch")
+    await desk.run("export")
+    desk.root = main
+    desk.hold([protocol("web", "grpc")])
+    await desk.run("apply")
+    await revoke(desk, "vendor", "db")
+    shutil.copy(branch / ".directory", main)
+    desk.hold([protocol("web", "grpc"), allowing("db", *applied, "vendor")])
+    assert "since it was exported" in await desk.refused("apply")
+
+
+async def test_an_export_that_has_been_applied_never_counts_again(desk: Desk) -> None:
+    await allow(desk, "web", "db")
+    await desk.run("export")
+    await desk.order(protocol("web"))
+    await allow(desk, "web", "db")
+    await desk.run("apply -prune")
+    await revoke(desk, "web", "db")
+    await desk.order(protocol("web"), allowing("db", "web"))
+
+
+async def test_an_export_brings_back_a_deleted_file_only_by_force(desk: Desk) -> None:
+    await desk.order(allowing("db", "vendor"))
+    desk.hold([])
+    assert "the deleted file of the service-intentions db" in await desk.refused("export")
+    assert "Wrote" in (await desk.run("export -force")).output
+
+
+async def test_a_new_directory_at_the_path_of_a_moved_one_does_not_get_its_id(
+    desk: Desk, tmp_path: Path
+) -> None:
+    desk.root = make_checkout(tmp_path / "repository", "host:infra") / "policy"
+    desk.root.mkdir()
+    await desk.order(protocol("web"))
+    desk.root.rename(desk.root.with_name("moved"))
+    desk.root.mkdir()
+    desk.hold([protocol("db")])
+    assert "with -owner NAME" in await desk.refused("apply -prune")
+    await desk.run("apply -prune -owner=new")
+    await desk.run("apply -prune")
+    assert names(desk) == {"web", "db"}
+
+
+async def test_a_file_with_the_protocol_of_services_add_takes_its_entry_over(desk: Desk) -> None:
+    await desk.primary.write(protocol("ssh", "tcp") | {"Meta": MANAGED_BY})
+    assert await desk.order(protocol("ssh", "tcp")) == ["Change the service-defaults ssh"]
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
@@ -215,7 +285,7 @@ async def test_a_copy_prunes_the_entries_of_its_original_only_if_that_is_confirm
     desk.hold(map(protocol, ("a", "b", "c", "theirs")))
     await desk.run("apply")
     desk.hold(map(protocol, ("a", "b", "theirs")))
-    assert "If it is a copy" in await desk.refused("apply -prune")
+    assert "If one is a copy" in await desk.refused("apply -prune")
     copy, desk.root = desk.root, original
     assert "service-defaults theirs" in await desk.refused("apply -prune")
     desk.root = copy
@@ -252,9 +322,9 @@ def test_an_origin_has_neither_the_scheme_nor_the_credentials_of_its_remote(
 
 async def test_owner_names_a_directory_that_has_no_id(desk: Desk) -> None:
     await desk.order(protocol("web"), protocol("db"), flags="-owner=team")
-    assert not list(desk.root.glob(".*"))
+    (desk.root / ".directory").unlink()
     assert len(await desk.order(protocol("web"), flags="-owner=team")) == 1
-    await desk.run("export -owner=team")
+    await desk.run("diff")
     assert "already has the ID team" in await desk.refused("apply -owner=other")
 
 
@@ -274,6 +344,8 @@ async def test_the_first_apply_of_a_directory_of_release_0_3_changes_nothing_una
     await desk.order(protocol("web"))
     await desk.order(protocol("web", "grpc"), allowing("db", "vendor"))
     assert names(desk) == {"web", "db", "other"}
+    output = (await desk.run("diff", None)).output
+    assert ("applied the service-defaults other" in output) == ("another" in trace)
     assert "Meta" not in desk.primary.state()["service-defaults", "web"]
 
 
@@ -298,3 +370,78 @@ async def test_an_apply_whose_response_was_lost_can_be_repeated(desk: Desk) -> N
     assert "shows what still differs" in (await desk.run("apply", 1)).output
     desk.primary.after_write = lambda: None
     assert await desk.order(protocol("web")) == ["Delete the service-defaults db"]
+
+
+@pytest.mark.parametrize("others", [[], ["web"]])
+async def test_a_second_incident_is_a_conflict_like_the_first(
+    desk: Desk, others: list[str]
+) -> None:
+    await desk.order(allowing("db", "vendor", *others))
+    await revoke(desk, "vendor", "db")
+    await desk.run("export")
+    await allow(desk, "vendor", "db")
+    desk.hold([allowing("db", "vendor", *others)])
+    assert "Nothing to change" in (await desk.run("apply")).output
+    await revoke(desk, "vendor", "db")
+    assert "since it was exported or applied" in await desk.refused("apply")
+
+
+async def test_an_entry_that_another_directory_has_taken_and_pruned_is_not_created_again(
+    desk: Desk, tmp_path: Path
+) -> None:
+    await desk.order(allowing("db", "vendor"))
+    first = desk.root
+    desk.root = tmp_path / "security"
+    desk.root.mkdir()
+    await desk.order(allowing("db", "vendor"), protocol("web"), flags="-take-over")
+    await desk.order(protocol("web"))
+    desk.root = first
+    assert "taken over by another directory, and then deleted" in await desk.refused("apply")
+    await desk.order(protocol("api"))
+    await desk.order(allowing("db", "web"))
+
+
+async def test_a_copy_that_changes_entries_of_the_original_says_so(
+    desk: Desk, tmp_path: Path
+) -> None:
+    await desk.order(allowing("db", "web"))
+    desk.root = shutil.copytree(desk.root, tmp_path / "team-b/policy")
+    desk.hold([allowing("db", "api")])
+    assert "is an outdated copy" in (await desk.run("apply")).output
+
+
+async def test_repositories_without_a_remote_are_told_apart_at_one_path(
+    desk: Desk, tmp_path: Path
+) -> None:
+    top = tmp_path / "workspace"
+    for team in ("a", "b"):
+        shutil.rmtree(top, ignore_errors=True)
+        (top / ".git").mkdir(parents=True)
+        desk.root = top / "policy"
+        desk.root.mkdir()
+        await desk.order(protocol(team))
+    assert names(desk) == {"a", "b"}
+
+
+async def test_what_a_file_has_taken_over_from_a_command_stays_its_own_after_a_change(
+    desk: Desk,
+) -> None:
+    await allow(desk, "app", "web")
+    await allow(desk, "edge", "web", AUTHOR)
+    await desk.primary.write(protocol("api") | {"Meta": MARK})
+    await desk.run("export -all")
+    await desk.run("apply")
+    await allow(desk, "other", "web")
+    await desk.primary.write(protocol("api", "grpc") | {"Meta": MARK})
+    desk.hold([allowing("web", "app", "other")])
+    output = await desk.refused("apply -prune")
+    assert "web has changed since" in output
+    assert "api has changed since" in output
+    await desk.run("apply -prune -force")
+    assert (names(desk), callers(desk, "web")) == ({"web"}, {"app", "other"})
+
+
+async def test_an_entry_with_a_long_name_can_be_claimed(desk: Desk) -> None:
+    await allow(desk, "web", "x" * 600)
+    await desk.run("export")
+    await desk.run("apply")

@@ -30,13 +30,17 @@ if TYPE_CHECKING:
     from proconsul.gitops.directory import EntryDirectory
     from proconsul.gitops.ownership import Ownership
     from proconsul.gitops.primary import PrimaryState
+    from proconsul.state.tables import EntryKey
 
 _COMMON = (
-    string_flag("owner", "The ID of a directory that has none in its file .directory."),
+    string_flag("owner", "The ID for a directory that has no file .directory yet."),
     JSON_FLAG,
     *CLIENT_FLAGS,
 )
 _PRUNE = bool_flag("prune", "Delete the entries that belong to the directory, but have no file.")
+_TAKE_OVER = bool_flag(
+    "take-over", "Move entries from other directories to this one, if it has files for them."
+)
 _USAGE = "[options] DIRECTORY"
 _ATTEMPTS = 3
 """A new status of a gateway raises the index of its entry. That fails a transaction, but is no conflict."""
@@ -101,7 +105,7 @@ def export(parsed: Parsed) -> None:
     out_result(parsed, document, f"==> Entries in {directory.root}: {len(result.exported)}")
 
 
-@command(_PRUNE, *_COMMON, usage=_USAGE, failed=2)
+@command(_PRUNE, _TAKE_OVER, *_COMMON, usage=_USAGE, failed=2)
 def diff(parsed: Parsed) -> int:
     """Shows what `config apply` would change, and what somebody else has changed.
     The exit status is 0 if there is nothing to show, 1 if there is, and 2 after an
@@ -130,6 +134,8 @@ def diff(parsed: Parsed) -> int:
         out(printable(f"==> The {version.title} belongs to no directory. Export it, or delete it"))
         for line in PlannedChange(*version.key, None, version, None).difference():
             out(line)
+    if effect := _pruning_of_copy(sides, comparison):
+        err(f"Warning: {effect}, so `apply` needs -yes")
     for line in describe(_protocol_changes(sides, comparison)):
         err(line)
     count = len(shown) + len(drift)
@@ -142,6 +148,7 @@ def diff(parsed: Parsed) -> int:
 
 @command(
     _PRUNE,
+    _TAKE_OVER,
     bool_flag(
         "yes",
         "Do not ask before changing a protocol that services inherit, or before pruning from a"
@@ -209,12 +216,31 @@ def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
     ownership = Ownership.of(directory, state.records or DirectoryRecords(), state.stored)
+    _require_identity(parsed, directory, ownership)
+    if "take-over" in parsed.given and parsed["take-over"]:
+        ownership = ownership.taking_over(directory.versions)
     if directory.manifest.complete:
         state.require_all(f"but {root} is a complete export")
     if ownership.record.is_filtered:
         raise CommandError(f"The token may not read all entries that belong to {root}: use another")
     require_readable(client, state, directory.versions)
     return _Sides(client, directory, state, ownership)
+
+
+def _require_identity(parsed: Parsed, directory: EntryDirectory, ownership: Ownership) -> None:
+    """An ID that follows from the path may belong to a directory that has been moved away from there."""
+    is_derived = not (directory.has_manifest or parsed["owner"])
+    if (
+        is_derived
+        and ownership.recorded
+        and ownership.recorded.keys().isdisjoint(directory.versions)
+    ):
+        known = directory.manifest.id
+        raise CommandError(
+            f"The directory {known} was applied from the path of {directory.root}, but had other"
+            f" entries. If this is that directory, add -owner {known}. Otherwise give it an ID of its"
+            " own with -owner NAME"
+        )
 
 
 def _in_primary(client: Client) -> Client:
@@ -228,6 +254,7 @@ def _in_primary(client: Client) -> Client:
 def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
     """Returns the comparison, and mentions the entries without a file that stay."""
     from proconsul.gitops.changes import compare
+    from proconsul.gitops.ownership import applied_by_older_release
 
     prunes = parsed["prune"]
     directory = sides.directory
@@ -235,6 +262,12 @@ def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
     notes = {"only -prune deletes them": comparison.unpruned}
     if prunes and not directory.manifest.complete:
         notes["do not belong to the directory"] = comparison.unowned
+    older = [row for row in comparison.unowned if applied_by_older_release(directory, row)]
+    if titles := some_names([version.title for version in older]):
+        err(
+            f"Warning: An older release has applied the {printable(titles)} from a folder with this"
+            " name. -prune cannot tell whether it was this one, so use `proconsul config delete`"
+        )
     for reason, versions in notes.items():
         if titles := some_names([version.title for version in versions]):
             err(printable(f"Note: These entries have no file, and {reason}: {titles}"))
@@ -252,11 +285,14 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     if conflicts and not parsed["force"]:
         raise CommandError(
             "\n".join(["Nothing was changed, because this would undo other changes:", *conflicts])
-            + "\n`proconsul config diff` shows them. Copy them into the files, or add -force"
+            + "\n`proconsul config diff` shows them. Copy them into the files, or add -force to undo"
+            " them. -take-over moves the entries of another directory to this one"
         )
     validate(sides.directory, sides.state, changes)
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
+    else:
+        _warn_of_copy(sides, comparison)
     _confirm_protocols(parsed, _protocol_changes(sides, comparison))
     _keep_id(parsed, sides.directory)
     result = commit(sides.client, sides.ownership, changes)
@@ -266,38 +302,66 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
 
 
 def _confirm(parsed: Parsed, effect: str, remedy: str) -> None:
-    if not (parsed["yes"] or confirms(f"{effect}.\nContinue?")):
+    if parsed["yes"]:
+        err(f"Warning: {effect}")
+    elif not confirms(f"{effect}.\nContinue?"):
         raise CommandError(f"Nothing was changed. {effect}.\n{remedy}")
+
+
+def _pruned(sides: _Sides, comparison: Comparison) -> dict[EntryKey, str]:
+    """Returns the titles of the entries that change because they have no file."""
+    return {
+        key: row.title
+        for key, row in comparison.changes.items()
+        if row.changes_entry and key not in sides.directory.versions
+    }
+
+
+def _pruning_of_copy(sides: _Sides, comparison: Comparison) -> str | None:
+    """Describes the deletion of entries that have come from another place, if there are any."""
+    ownership = sides.ownership
+    pruned = _pruned(sides, comparison)
+    if not (foreign := [key for key in pruned if ownership.seen[key].origin != ownership.origin]):
+        return None
+    return printable(
+        f"-prune deletes the {some_names([pruned[key] for key in foreign])}, which came from"
+        f" {ownership.seen[foreign[0]].origin}, but this is {ownership.origin}"
+    )
+
+
+def _warn_of_copy(sides: _Sides, comparison: Comparison) -> None:
+    """It is no refusal, because each checkout outside of git has an origin of its own."""
+    ownership = sides.ownership
+    claims = (
+        ownership.seen.get(key) for key, row in comparison.changes.items() if row.changes_entry
+    )
+    if origins := sorted({claim.origin for claim in claims if claim} - {ownership.origin}):
+        err(
+            f"Warning: This changes entries that came from {printable(some_names(origins))}. If"
+            f" {ownership.origin} is an outdated copy of that, it undoes the changes made there"
+        )
 
 
 def _confirm_pruning(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     """Returns True if the user has confirmed that this is the directory that was applied from elsewhere."""
     from proconsul.gitops.directory import MANIFEST
 
-    root = sides.directory.root
-    ownership = sides.ownership
-    pruned = {
-        key: row.title
-        for key, row in comparison.changes.items()
-        if row.changes_entry and key not in sides.directory.versions
-    }
-    if foreign := [key for key in pruned if ownership.seen[key].origin != ownership.origin]:
-        effect = (
-            f"-prune would delete the {some_names([pruned[key] for key in foreign])}, which came from"
-            f" {ownership.seen[foreign[0]].origin}, but this is {ownership.origin}"
-        )
+    if effect := _pruning_of_copy(sides, comparison):
         remedy = (
-            "If it is the same directory, add -yes. If it is a copy for other entries, delete"
-            f" {root / MANIFEST}"
+            "If both are the same directory, add -yes. If one is a copy for another team, delete the"
+            f" file {MANIFEST} in the copy, and apply the copy with -take-over"
         )
-        _confirm(parsed, printable(effect), remedy)
-    elif pruned and not sides.directory.versions:
-        effect = f"{root} has no entries, so -prune would delete all {len(pruned)} that it had"
+        _confirm(parsed, effect, remedy)
+        return True
+    if not sides.directory.versions and (count := len(_pruned(sides, comparison))):
+        effect = (
+            f"{sides.directory.root} has no entries, so -prune would delete all {count} that it had"
+        )
         _confirm(parsed, effect, "If you want that, add -yes")
-    return bool(foreign)
+    return False
 
 
-def _with_new_origin(sides: _Sides, comparison: Comparison) -> dict[Any, PlannedChange]:
+def _with_new_origin(sides: _Sides, comparison: Comparison) -> dict[EntryKey, PlannedChange]:
     from proconsul.gitops.changes import compare
 
     moved = sides.ownership.moved_here()
@@ -327,12 +391,12 @@ def _keep_id(parsed: Parsed, directory: EntryDirectory) -> None:
     """Writes a new ID before the servers learn of it, so that a lost response cannot lose it."""
     from proconsul.gitops.directory import MANIFEST, write_manifest
 
-    if directory.has_manifest or parsed["owner"]:
+    if directory.has_manifest:
         return
     try:
         write_manifest(directory, directory.manifest)
     except CommandError as error:
-        if not directory.origin.is_in_git:  # There, the next command derives the same ID.
+        if not (parsed["owner"] or directory.origin.has_remote):  # Otherwise it is not lost.
             raise CommandError(f"Nothing was changed. {error}\nName an ID with -owner") from None
     else:
         err(f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file")

@@ -133,5 +133,5 @@ def changes_by_write(
 def describe(changes: ProtocolChanges) -> list[str]:
     """Returns the lines of a warning, or none."""
     lines = [f"  {line}" for line in (*changes.inherited, *changes.chosen)]
-    head = "Warning: This alters the protocol of running services. Calls in another protocol will fail:"
+    head = "Warning: Calls fail if a service gets a protocol that it does not speak. This change means:"
     return [head, *lines, _PIN_REMEDY] if lines else []

@@ -141,6 +141,7 @@ class ConfigOperations(ApiGroup[ClientT]):
         *,
         directory: str | None = None,
         revision: str | None = None,
+        export: str | None = None,
         changes: Sequence[models.DirectoryChange] | None = None,
         body: models.DirectoryTransaction | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.DirectoryTransactionResult]:
@@ -155,7 +156,13 @@ class ConfigOperations(ApiGroup[ClientT]):
             "PUT",
             "/v1/internal/config/transaction",
             body=object_body(
-                body, {"Directory": directory, "Revision": revision, "Changes": changes}
+                body,
+                {
+                    "Directory": directory,
+                    "Revision": revision,
+                    "Export": export,
+                    "Changes": changes,
+                },
             ),
             returns="DirectoryTransactionResult",
         )

@@ -138,6 +138,8 @@ class DirectoryRecord(Model):
     id: str = json_field("ID")
     revision: str = json_field("Revision")
     claims: list[models.EntryClaim] = json_field("Claims")
+    taken_over: list[models.EntryClaim] = json_field("TakenOver")
+    exports: list[str] = json_field("Exports")
     is_filtered: bool = json_field("IsFiltered")
 
 
@@ -153,6 +155,7 @@ class DirectoryTransaction(Model):
 
     directory: str = json_field("Directory")
     revision: str = json_field("Revision")
+    export: str = json_field("Export")
     changes: list[models.DirectoryChange] = json_field("Changes")
 
 
@@ -175,6 +178,7 @@ class EntryClaim(Model):
     digest: str = json_field("Digest")
     origin: str = json_field("Origin")
     datacenter: str = json_field("Datacenter")
+    has_generated: bool = json_field("HasGenerated")
 
 
 class EntryStatus(Model):

@@ -89,7 +89,7 @@ _NO_CONSOLE = (
 _UNKNOWN = "not a recognized HTTP API endpoint"
 _NO_VERSION = "if attempting to use the HTTP API, ensure the path starts with '/v1/'"
 _SPOOLED = b"/v1/snapshot"
-_TRANSACTION = b"/v1/txn"
+_TRANSACTIONS = (b"/v1/txn", b"/v1/internal/config/transaction")
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 _LOGGED = frozenset({403, 405})
 """Refusals that are logged although they are `HttpError`s. Clients see to the others themselves."""
@@ -183,7 +183,7 @@ class HttpApi:
             limit = self.config.limits.kv_max_value_size
             if request.content_length > limit:
                 refusal = too_large(request.content_length, limit, KV_HINT)
-        elif not target.startswith(_TRANSACTION):
+        elif not target.startswith(_TRANSACTIONS):
             refusal = _body_too_large(request.content_length)
         if refusal is not None:
             refusal.head = self._route_head + refusal.head

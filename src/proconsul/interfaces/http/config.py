@@ -7,6 +7,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
+from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.federation.promotion import RolesRequest
@@ -47,6 +48,8 @@ from proconsul.util.goquote import go_quote
 
 TRANSACTION_BYTES_MAX = 8 << 20
 """The limit for the JSON. It equals that of a command in the log."""
+ENTRY_CHARS_MAX = 1 << 20
+"""An entry in a transaction may be no larger than the body of a single write."""
 
 
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
@@ -100,6 +103,10 @@ def _transaction(body: bytes) -> EntryTransaction:
     given, unused = weak_decode(parse_json(body), DirectoryTransaction)
     for key in unused:
         raise ConfigEntryError(f"invalid key {go_quote(key)}")
+    for row in given.changes or ():
+        if row.entry and size_of(row.entry).chars > ENTRY_CHARS_MAX:
+            title = f"{row.kind} {go_quote(row.name)}"[:200]
+            raise ConfigEntryError(f"{title} has more than {ENTRY_CHARS_MAX} characters")
     changes = (
         TransactionChange(
             op=row.op,
@@ -113,7 +120,10 @@ def _transaction(body: bytes) -> EntryTransaction:
         for row in given.changes or ()
     )
     request = EntryTransaction(
-        directory=given.directory, revision=given.revision, changes=tuple(changes)
+        directory=given.directory,
+        revision=given.revision,
+        export=given.export,
+        changes=tuple(changes),
     )
     for problem in request.problems():
         raise ConfigEntryError(problem)

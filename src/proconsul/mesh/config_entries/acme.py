@@ -20,14 +20,14 @@ def require_one_account(store: Store, entry: ConfigEntry) -> None:
     """Raises `RequestError` if a hostname would have two accounts. Gateways can respond for only one."""
     if not isinstance(entry, AcmeCertificateConfigEntry):
         return
-    for other in store.config_entries.all(entry.kind).value:
+    hostnames = set(entry.hostnames or ())
+    for other in store.config_entries.all_of_type(AcmeCertificateConfigEntry).value:
+        shared = hostnames.intersection(other.hostnames or ())
         if (
-            not isinstance(other, AcmeCertificateConfigEntry)
-            or other.account_id == entry.account_id
+            shared
+            and other.account_id != entry.account_id
+            and go_lower(other.name) != go_lower(entry.name)
         ):
-            continue
-        shared = set(entry.hostnames or ()).intersection(other.hostnames or ())
-        if shared and go_lower(other.name) != go_lower(entry.name):
             raise RequestError(
                 f"{min(shared)} is also in the acme-certificate {go_quote(other.name)}, which has "
                 "another Directory or Email: use the same, or remove the hostname from one entry"

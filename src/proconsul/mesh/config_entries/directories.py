@@ -43,6 +43,8 @@ from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.directories import is_current, stored_records
 from proconsul.state.table import METADATA
+from proconsul.state.tables import entry_key
+from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
@@ -69,7 +71,9 @@ class Directories:
         records = []
         for record in stored_records(self._context.store.tables).values():
             claims = tuple((yield from filter_rows(record.claims, is_visible)))
-            records.append(replace(record, claims=claims, is_filtered=claims != record.claims))
+            lost = tuple((yield from filter_rows(record.taken_over, is_visible)))
+            is_filtered = claims != record.claims
+            records.append(replace(record, claims=claims, taken_over=lost, is_filtered=is_filtered))
         return tuple(records)
 
     async def transact(self, request: EntryTransaction, call: Call) -> bool:
@@ -84,10 +88,13 @@ class Directories:
         refuse(context.raft_servers().refusal(Capability.CONFIG_TRANSACTIONS, consequence))
         changes = [await self._validated(change, call.authorizer) for change in request.changes]
         request = replace(request, token="", changes=tuple(changes))
+        for problem in request.problems():  # Normalising may have changed a name.
+            raise RequestError(problem)
         async with self._alone(request):
             if not is_current(context.store.tables, request):
                 return False
             # From here on, the command's conditions ensure that these checks saw what it replaces.
+            await run_steps(self._authorize_records(request, call.authorizer))
             changes = await run_steps(
                 map_rows(changes, lambda change: self._rechecked(change, call.authorizer))
             )
@@ -126,6 +133,30 @@ class Directories:
         admission.require_write(store, entry, authorizer)
         if change.entry is not None:
             admission.require_spellings(store, entry, authorizer)
+
+    def _authorize_records(self, request: EntryTransaction, authorizer: Authorizer) -> Steps[None]:
+        """Raises `PermissionDeniedError` if the caller has no part in the records that would change.
+
+        The directory's revision and exports protect all of its entries, so the caller must be able to write
+        one of those. And a claim may spell a name differently from the change, which matters to ACLs.
+        """
+
+        def may_write(claim: EntryClaim) -> bool:
+            stored = self._context.store.config_entries.find(claim.kind, claim.name)
+            return (stored or make(claim.kind, claim.name).normalize()).can_write(authorizer)
+
+        records = stored_records(self._context.store.tables)
+        own = records.get(request.directory, DirectoryRecord())
+        claims = (*own.claims, *own.taken_over)
+        if claims and not (yield from filter_rows(claims, may_write)):
+            raise PermissionDeniedError(f"the token may write no entry of the directory {own.id}")
+        changes = {change.key: change for change in request.changes}
+        for owner in sorted({change.owner for change in request.changes} - {""}):
+            for claim in records[owner].claims:
+                change = changes.get(entry_key(claim.kind, claim.name))
+                if change and change.name != claim.name and not may_write(claim):
+                    raise PermissionDeniedError(f"the token may not write {go_quote(claim.name)}")
+            yield
 
     def _rechecked(self, change: TransactionChange, authorizer: Authorizer) -> TransactionChange:
         """Repeats the checks that read the stored entry, now that no other write to it is in flight.

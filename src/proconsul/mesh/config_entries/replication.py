@@ -134,8 +134,8 @@ class ConfigEntryReplica:
     ) -> None:
         """Keeps the directories' records for a promotion. A primary of another release sends none.
 
-        They precede the entries. If a forced promotion comes in between, the next `config apply` then reports
-        the missing changes as conflicts.
+        They precede the entries of this loop, which lacks the intentions. If a forced promotion comes in
+        between, the next `config apply` reports the missing changes as conflicts.
         """
         if records is UNSET:
             return

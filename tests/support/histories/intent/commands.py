@@ -127,7 +127,7 @@ class Commands:
         return self._run(at, "config", *words, str(self._folder(directory)), token=token)
 
     def export(self, at: str, directory: str, *flags: str) -> Result:
-        return self._config(at, directory, "export", *flags)
+        return self._config(at, directory, "export", "-complete", *flags)
 
     def diff(self, at: str, directory: str, *flags: str) -> Result:
         return self._config(at, directory, "diff", *flags)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from tests.support.histories.intent.policy import Content, Entries, Policy, Record, Refused
+from tests.support.histories.intent.policy import Content, Entries, Export, Policy, Record, Refused
 
 
 @dataclass
@@ -18,8 +18,8 @@ class Directory:
     token: str
     """The token with which its pipeline runs."""
     files: Entries = field(default_factory=dict)
-    exported: Record | None = None
-    """What the last export saw, with the step of the record at that time. None if it was made by hand."""
+    exported: Export | None = None
+    """None if it was made by hand."""
 
     def _record(self, policy: Policy) -> Record:
         return policy.records.get(self.name, Record(0, {}))
@@ -29,23 +29,26 @@ class Directory:
         return {name for record in others for name in record.entries}
 
     def _seen(self, policy: Policy) -> Entries:
-        """Returns its entries as it last saw them. An export counts until the record changes."""
+        """Returns its entries as it last saw them. An export counts until the record has something newer."""
         record = self._record(policy)
-        latest = self.exported if self.exported and self.exported.step == record.step else record
-        return {
-            name: latest.entries[name] for name in latest.entries.keys() - self._foreign(policy)
-        }
+        seen = dict(record.entries)
+        if (export := self.exported) and export not in record.exports:
+            for name in {*export.recorded, *export.entries}:
+                if record.entries.get(name) == export.recorded.get(name):
+                    seen[name] = export.entries.get(name, Content())
+        return {name: seen[name] for name in seen.keys() - self._foreign(policy) if seen[name]}
 
     def export(self, policy: Policy, *, forces: bool) -> None:
         """It leaves out the entries of other directories, and loses no edit unless it is forced."""
         left_out = self._foreign(policy) - self.files.keys()
         live = {name: content for name, content in policy.entries.items() if name not in left_out}
         seen = self._seen(policy)
-        for name, content in self.files.items():
-            if content not in (live.get(name), seen.get(name)) and not forces:
+        for name in {*self.files, *seen}:
+            if self.files.get(name) not in (live.get(name), seen.get(name)) and not forces:
                 raise Refused("never applied")
         self.files = dict(live)
-        self.exported = Record(self._record(policy).step, live)
+        record = self._record(policy)
+        self.exported = Export(record.step, dict(record.entries), live)
 
     def _changes(self, policy: Policy, *, prunes: bool) -> Entries:
         """Returns what `apply -force` would write. An empty content stands for a deletion."""
@@ -64,14 +67,20 @@ class Directory:
         seen = self._seen(policy)
         changes = self._changes(policy, prunes=prunes)
         taken = self._foreign(policy) & self.files.keys()
-        has_conflict = taken or any(policy.entries.get(name) != seen.get(name) for name in changes)
-        if has_conflict and "-force" not in flags:
+        record = self._record(policy)
+        changed = [name for name in changes if policy.entries.get(name) != seen.get(name)]
+        lost = (record.taken_over & self.files.keys()) - policy.entries.keys()
+        if (taken or changed or lost) and "-force" not in flags:
             raise Refused("would undo other changes")
         if changes and not self.files and "-yes" not in flags:
             raise Refused("would delete all")
         policy.change(changes)
         for name in taken:
-            del policy.records[policy.owner_of(name)].entries[name]
+            owner = policy.owner_of(name)
+            other = policy.records[owner]
+            del other.entries[name]
+            policy.records[owner] = other._replace(taken_over=other.taken_over | {name})
         kept = {name: seen[name] for name in seen.keys() & policy.entries.keys()}
-        if changes or kept | self.files != self._record(policy).entries:
-            policy.records[self.name] = Record(step, kept | self.files)
+        if changes or not (kept | self.files == record.entries == seen):
+            exports = (*record.exports, *filter(None, [self.exported]))
+            policy.records[self.name] = Record(step, kept | self.files, exports)

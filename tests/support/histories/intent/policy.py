@@ -60,12 +60,24 @@ class Disconnect(NamedTuple):
     destination: str
 
 
+class Export(NamedTuple):
+    """What a directory has read, and the step and the entries that its record had at that time."""
+
+    step: int
+    recorded: Entries
+    entries: Entries
+
+
 class Record(NamedTuple):
     """What a directory has last applied."""
 
     step: int
     """The number of the step that last changed it, or 0."""
     entries: Entries
+    exports: tuple[Export, ...] = ()
+    """The exports that it has applied."""
+    taken_over: frozenset[str] = frozenset()
+    """The entries that it has lost since then."""
 
 
 @dataclass

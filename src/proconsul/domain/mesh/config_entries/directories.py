@@ -14,8 +14,10 @@ from proconsul.domain.system_metadata import Record
 DIRECTORY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
 DIRECTORIES_MAX = 1000
 """At this number, the records without a claim make way for new ones."""
+EXPORTS_MAX = 32
+"""A record remembers this many exports that the directory has applied."""
 CLAIM_CHARS_MAX = 512
-"""The limit for each field of a claim."""
+"""The limit for each field of a claim, except for the name."""
 RECORD_BYTES_MAX = 4 << 20
 """A secondary stores a record with one command. A usual claim takes about 120 bytes."""
 
@@ -30,6 +32,8 @@ class EntryClaim(GoStruct, frozen=True, omit_defaults=True):
     """The repository and path of the directory that first had the entry. A copy of it has another one."""
     datacenter: str = ""
     """Where it was applied, but only for the kinds that each datacenter has for itself."""
+    has_generated: bool = False
+    """True if the directory has taken over what one of our commands had written into the entry."""
 
 
 class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
@@ -39,6 +43,10 @@ class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
     revision: str = ""
     """A random value that each `config apply` of this directory replaces, unless it changes nothing."""
     claims: tuple[EntryClaim, ...] = ()
+    taken_over: tuple[EntryClaim, ...] = ()
+    """The claims that it has lost to others since its last `config apply`. It may still have their files."""
+    exports: tuple[str, ...] = ()
+    """The IDs of the exports whose claims have entered the record, the newest last."""
     is_filtered: bool = False
     """Only in a response: True if the token may not read the entries of further claims."""
 

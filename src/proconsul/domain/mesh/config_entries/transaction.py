@@ -67,9 +67,9 @@ class TransactionChange(GoStruct, frozen=True, gc=False):
             if part is not None and (part.kind, part.name) != (self.kind, self.name):
                 yield "its Entry and its Claim must have the same Kind and Name"
         claim = self.claim or EntryClaim()
-        for value in (claim.name, claim.digest, claim.origin, claim.datacenter):
-            if len(value) > CLAIM_CHARS_MAX or not _is_utf8(value):
-                yield f"each field of its Claim must be UTF-8 of at most {CLAIM_CHARS_MAX} characters"
+        notes = (claim.digest, claim.origin, claim.datacenter)
+        if not all(map(_is_utf8, (claim.name, *notes))) or max(map(len, notes)) > CLAIM_CHARS_MAX:
+            yield f"each field of its Claim must be UTF-8 of at most {CLAIM_CHARS_MAX} characters"
 
 
 def _is_utf8(value: str) -> bool:
@@ -93,6 +93,7 @@ class _EncodedTransaction(GoStruct, frozen=True, gc=False):
     directory: str = ""
     revision: str = ""
     next_revision: str = ""
+    export: str = ""
     changes: tuple[_EncodedChange, ...] = ()
 
 
@@ -106,12 +107,16 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     """A condition: the revision of the directory's record, or "" if it must have none."""
     next_revision: str = ""
     """The leader chooses it."""
+    export: str = ""
+    """The ID of the export that the directory has, if any."""
     changes: tuple[TransactionChange, ...] = ()
 
     def problems(self) -> Iterator[str]:
         """Yields what makes the request malformed. It does not validate the entries."""
         if not DIRECTORY_ID.fullmatch(self.directory):
             yield "Directory must have 1 to 64 letters, digits, dots, dashes or underscores"
+        if self.export and not DIRECTORY_ID.fullmatch(self.export):
+            yield "Export must have the same form as Directory"
         if not self.changes:
             yield "Changes must not be empty"
         seen = set()
@@ -141,6 +146,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             directory=self.directory,
             revision=self.revision,
             next_revision=self.next_revision,
+            export=self.export,
             changes=tuple(changes),
         )
         return encode(message)
@@ -167,6 +173,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             directory=message.directory,
             revision=message.revision,
             next_revision=message.next_revision,
+            export=message.export,
             changes=tuple(changes),
         )
 

@@ -40,6 +40,8 @@ class DirectoryTransaction(GoStruct, frozen=True):
     directory: str = ""
     revision: str = ""
     """The directory's record must have this revision. "" means that it must not exist."""
+    export: str = ""
+    """The ID of the directory's last export, which the record then lists as applied."""
     changes: list[DirectoryChange] | None = None
 
 
