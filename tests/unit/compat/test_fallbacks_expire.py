@@ -33,7 +33,9 @@ def mentions_of(releases: list[str]) -> re.Pattern[str]:
     """
     full = "|".join(map(re.escape, releases))
     short = "|".join(re.escape(release.rpartition(".")[0]) for release in releases)
-    return re.compile(rf"((?<![\d.])({full})|([Rr]elease|proconsul) ({short}))(?!\.?\d| or later)")
+    return re.compile(
+        rf"((?<![\d.])({full})|(Release|release|proconsul) ({short}))(?!\.?\d| or later)"
+    )
 
 
 def scopes(name: str, text: str) -> Iterator[range]:
