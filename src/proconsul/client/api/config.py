@@ -172,5 +172,7 @@ class ConfigOperations(ApiGroup[ClientT]):
         """Lists the services of all datacenters whose protocol follows the primary's config entries.
 
         `config write` and `config apply` name those that a change would affect.
+
+        Permissions: service:read on any service.
         """
         return ApiCall("GET", "/v1/internal/config/protocols", returns="InheritingServices")

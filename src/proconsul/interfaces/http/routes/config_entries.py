@@ -135,7 +135,7 @@ OPERATIONS = (
             "Lists the services of all datacenters whose protocol follows the primary's config "
             "entries. `config write` and `config apply` name those that a change would affect."
         ),
-        needs=[],
+        needs=["service:read on any service"],
         acl_note="It lists only the services that the token may read.",
         returns=Deferred("proconsul.diagnostics.inventory.protocols", "InheritingServices"),
     ),
