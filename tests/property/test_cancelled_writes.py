@@ -133,6 +133,9 @@ def bootstrap(server: Machine, _name: str) -> None:
 def mesh(server: Machine, name: str) -> None:
     server.put("/v1/config", {"Kind": "service-defaults", "Name": name})
     send(server, "DELETE", f"config/service-defaults/{name}")
+    entry = {"Kind": "service-resolver", "Name": name}
+    changes = [entry | {"Op": "upsert", "Entry": entry}]
+    server.put("/v1/internal/config/transaction", {"Directory": name, "Changes": changes})
     exact = f"connect/intentions/exact?source=a&destination={name}"
     send(server, "PUT", exact, {"Action": "allow"})
     send(server, "DELETE", exact)

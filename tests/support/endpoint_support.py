@@ -122,6 +122,7 @@ class ServerInMemory:
         self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
         self.consistent = 0
         self.is_empty = False
+        self.recovered_ms = 0
         self.is_branch = False
         self.is_leader = True
         self.refuses = 0
