@@ -25,7 +25,6 @@ from proconsul.util.command_errors import CommandError
 Changes: TypeAlias = Mapping[EntryKey, PlannedChange]
 
 _TOO_LARGE = 413
-_TOO_MANY_VALUES = "the request expands to more than"
 _TIMEOUT_S = 120.0
 
 
@@ -80,7 +79,7 @@ def commit(
     try:
         return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
     except ApiError as error:
-        if error.status == _TOO_LARGE or _TOO_MANY_VALUES in str(error):
+        if error.status == _TOO_LARGE:
             raise CommandError(
                 f"Nothing was changed, because {len(changes)} changes are too large for one"
                 f" transaction: {error}\nAdd the files in several steps"
