@@ -15,8 +15,11 @@ from typing import Any
 from uuid import UUID
 
 from proconsul.cluster.identity import Identity
+from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.log.commands import adapt_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
@@ -24,6 +27,7 @@ from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.following import replication
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
+from proconsul.federation.sync.endpoints import synchronisation
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.ca.handover import PROPAGATION_S
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -70,6 +74,7 @@ class Datacenter(ServerInMemory):
             self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
         )
         self.primary_appeared = Signal()
+        self.replicas.primary = lambda: ServerSet("dc1", [ServerRelease("s", pair.primary_release)])
         self.shared_writes = WriteFence(context)
         self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
         self.outages = SimpleNamespace(
@@ -86,7 +91,9 @@ class Datacenter(ServerInMemory):
             federation_states(context, context, FederationStateAntiEntropy(context), None),
         ]
         self.loops = {kind: loop for s in self._subsystems for kind, loop in s.replicators.items()}
-        serving = [*self._subsystems, self.subsystems["operator"], replication(context, self.loops)]
+        self._sync = synchronisation(context, self.loops)
+        serving = [*self._subsystems, self.subsystems["operator"], self._sync]
+        serving.append(replication(context, self.loops))
         table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)
         settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
         self.forwarder = Forwarder(
@@ -99,10 +106,12 @@ class Datacenter(ServerInMemory):
         for subsystem in self._subsystems:
             if subsystem.prepare:
                 await subsystem.prepare()
-        if not self.config.identity.is_primary:
-            routines = [loop.run for kind, loop in self.loops.items() if kind != "ca-roots"]
+        is_primary = self.config.identity.is_primary
+        routines = list(self._sync.routines(is_primary=is_primary).values())
+        if not is_primary:
+            routines.append(self.loops["federation-states"].run)
             routines += filter(None, (s.secondary_routines.get("ca") for s in self._subsystems))
-            self._tasks = [asyncio.ensure_future(routine()) for routine in routines]
+        self._tasks = [asyncio.ensure_future(routine()) for routine in routines]
 
     async def stop(self) -> None:
         tasks, self._tasks = self._tasks, []
@@ -186,6 +195,7 @@ class Datacenter(ServerInMemory):
 
     async def apply(self, type_: MessageType, request: Any, **options: Any) -> Any:
         await self._pair.delay()
+        request = adapt_command(request, self.store.tables.rules, self.raft_servers)
         result = await super().apply(type_, request, **options)
         self._pair.on_commit(self)
         return result
@@ -216,6 +226,8 @@ class Pair:
     def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
         self.rng = random.Random(seed)
         self.token = MASTER
+        self.primary_release = THIS_BUILD
+        """With another one, the secondary compares lists."""
         self.is_cut = False
         acl = {"enabled": True, "default_policy": "deny", "enable_token_replication": True, **acl}
         self.settings = {
@@ -261,6 +273,7 @@ class Pair:
         """Starts the primary again with an empty data directory."""
         self.cut()
         await asyncio.sleep(1)
+        await self.primary.stop()
         self.primary = Datacenter(self, "dc1")
         await self.primary.start()
         self.is_cut = False
@@ -303,3 +316,4 @@ async def federated(
         yield pair
     finally:
         await pair.secondary.stop()
+        await pair.primary.stop()

@@ -35,6 +35,7 @@ from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
 from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.service_names import ServiceNames
+from proconsul.federation.sync.endpoints import synchronisation
 from proconsul.federation.transport.links import link_reports
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -91,6 +92,7 @@ def subsystems(
         peers.reporter.subsystem(),
         branch_copies(context),
         replication(context, replicators),
+        synchronisation(context, replicators),
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.condition.subsystem(),
         federation.recovery.subsystem(),

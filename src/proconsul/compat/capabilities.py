@@ -117,6 +117,8 @@ class Capability(Flag):
     """Changes several config entries with one command, and copies the records of directories (ADR 85)."""
     KEY_PROVENANCE = 1 << 55
     """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
+    SYNCHRONISATION = 1 << 56
+    """Replicates entries, intentions and ACLs by their changes, and commits those whole (ADR 91)."""
 
     @property
     def names(self) -> list[str]:

@@ -25,6 +25,7 @@ from proconsul.domain.federation.tombstones import TOMBSTONES
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.kv.sharing import SHARED_PREFIXES
 from proconsul.domain.kv.txn import TxnRequest
+from proconsul.domain.log.batch import BatchPart
 from proconsul.domain.mesh.intentions.types import DELETE, IntentionRequest
 from proconsul.domain.mesh.virtual_ips import VIRTUAL_RANGE
 from proconsul.domain.system_metadata import (
@@ -61,6 +62,8 @@ def command_requirements(request: Any) -> list[Requirement]:
 
     Those are encoded, and only replication proposes them. Raises `WireError` if one is malformed.
     """
+    if isinstance(request, BatchPart):
+        return [Requirement("replicated rows", Capability(request.needs & GUARDED.value))]
     found = requirements(request)
     if isinstance(request, TxnRequest):
         encoded = (bytes(op.intention) for op in request.ops or () if not is_nil(op.intention))

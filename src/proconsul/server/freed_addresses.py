@@ -25,6 +25,7 @@ PLACEHOLDER = "proconsul-virtual-ip-reservation"
 _ENTRIES = frozenset({MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS})
 ADDRESS_COMMANDS = _ENTRIES | {
     MessageType.REGISTER, MessageType.DEREGISTER, MessageType.TXN, MessageType.ENTRY_TRANSACTION,
+    MessageType.BATCH,
 }  # fmt: skip
 """The commands of our leaders that may allocate or release addresses."""
 
@@ -93,8 +94,8 @@ def _deletes(type_: MessageType, request: Any) -> bool:
     if type_ is MessageType.TXN:
         parts = (op.service or op.node for op in request.ops or ())
         return any(part.verb.startswith("delete") for part in parts if part)
-    # A transaction of entries may release an address. It never takes one, because its command is ours.
-    return type_ in (MessageType.DEREGISTER, MessageType.ENTRY_TRANSACTION)
+    # Our commands for several entries may release an address, but never take a free one.
+    return type_ in (MessageType.DEREGISTER, MessageType.ENTRY_TRANSACTION, MessageType.BATCH)
 
 
 def _retirement() -> bytes:

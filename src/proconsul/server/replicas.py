@@ -97,6 +97,10 @@ class ReplicaTracker:
                 return refusal
         return None
 
+    def primary(self) -> ServerSet:
+        """Returns the servers of the primary whose releases are known. There may be none."""
+        return self._router.server_set(self._identity.primary_datacenter)
+
     def primary_has(self, needed: Capability) -> bool:
         """Returns True if servers of the primary are known, and all of them have a capability."""
         servers = self._router.servers(self._identity.primary_datacenter)

@@ -27,8 +27,8 @@ class Subsystem(Struct, frozen=True):
     loops: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run on every server."""
     replicators: Mapping[str, Replicator] = field(default_factory=dict)
-    """The replicators among the routines, by the kind of data that reports show. They run only in a
-    secondary, but exist in the primary too, since it may become one."""
+    """The replicators, by the kind of data that reports show. A routine runs them, and only in a
+    secondary. They exist in the primary too, since it may become one."""
     primary_routines: Mapping[str, Work] = field(default_factory=dict)
     """Further leader routines, while this datacenter is the primary."""
     secondary_routines: Mapping[str, Work] = field(default_factory=dict)

@@ -2,7 +2,7 @@
 
 Each chunk has a protobuf `ChunkInfo` in the log's extensions.
 All chunks of an operation are from one term. When a new term begins, incomplete operations are dropped.
-The parts of a large change to shared keys are collected here too, and so survive in snapshots.
+The parts of a large replicated change are collected here too, and so survive in snapshots.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from proconsul import proto
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.kv.sharing import KeyCopyRequest
+from proconsul.domain.log.batch import BatchPart
 from proconsul.domain.log.messages import CHUNKS_MAX
 from proconsul.state.errors import FsmError
 from proconsul.util.errors import WireError
@@ -46,7 +47,9 @@ class ChunkAssembler:
         chunks = self._collect(data, *_parse(extensions), term)
         return None if chunks is None else b"".join(chunks)
 
-    def add_part(self, data: bytes, part: KeyCopyRequest, term: int) -> list[bytes] | None:
+    def add_part(
+        self, data: bytes, part: KeyCopyRequest | BatchPart, term: int
+    ) -> list[bytes] | None:
         """Returns all encoded parts of our own command after its last one, else None. Raises `FsmError`.
 
         A leader sends one such command at a time, so a first part ends any that was abandoned.

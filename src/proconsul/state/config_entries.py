@@ -96,19 +96,61 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
             checked = (
                 as_consul_checks(entry, struct) if tx.t.rules.validates_mesh_settings else None
             )
-            _write(tx, checks, existing, entry, unknown, checked)
+            _write(tx, checks, existing, _over(existing, entry), unknown, checked)
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
+
+
+def change_rank(op: str, kind: str) -> int:
+    """Returns the key by which the changes of one transaction are sorted.
+
+    Writes precede deletions, so that a service keeps its virtual IP if one entry replaces another. Only a
+    gateway is deleted first, because that removes the links of both kinds of gateways with its name.
+    """
+    if op == c.UPSERT:
+        return 1
+    return 0 if kind in gateways.KINDS else 2
 
 
 def replace_unchecked(tx: Transaction, kind: str, name: str, entry: c.ConfigEntry | None) -> None:
     """Writes an entry, or deletes it for None. The caller has to check that it fits to the others."""
     existing = tx.t.config_entries.get(entry_key(kind, name))
     if entry is not None:
-        _write(tx, (), existing, entry.with_status_of(existing), {})
+        _write_unchecked(tx, existing, _over(existing, entry), {})
     elif existing is not None:
         _delete(tx, (), kind, existing.name)
+
+
+def apply_copy(tx: Transaction, body: bytes) -> None:
+    """Writes an entry exactly as the primary has it, or deletes it. It need not fit to the others."""
+    op, kind, struct = open_request(body)
+    if kind not in c.ENTRY_TYPES:
+        kept.apply_entry(tx, op, kind, struct)
+        return
+    entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
+    if op == c.DELETE:
+        replace_unchecked(tx, kind, entry.name, None)
+    else:
+        _write_unchecked(tx, tx.t.config_entries.get(entry_key(kind, entry.name)), entry, unknown)
+
+
+def _write_unchecked(
+    tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
+) -> None:
+    if False in tx.t.free_virtual_ips:
+        # Otherwise this entry could get the calls for the address of a service that has just vanished.
+        tx.remove(tx.t.free_virtual_ips, False)
+    _write(tx, (), existing, entry.with_status_of(existing), unknown)
+
+
+def _over(existing: c.ConfigEntry | None, entry: c.ConfigEntry) -> c.ConfigEntry:
+    """Returns the entry as it replaces `existing`, whose sources keep their IDs. Raises `StateError`."""
+    if isinstance(entry, c.ServiceIntentionsConfigEntry) and isinstance(existing, type(entry)):
+        entry, lost_id = written_over(entry, existing)
+        if lost_id:
+            raise StateError(f"a source of {go_quote(entry.name)} cannot get another LegacyID")
+    return entry
 
 
 def find(t: Tables, kind: str, name: str) -> c.ConfigEntry | None:
@@ -127,10 +169,6 @@ def _write(
     unknown: Unknown,
     checked: c.ConfigEntry | None = None,
 ) -> None:
-    if isinstance(entry, c.ServiceIntentionsConfigEntry) and isinstance(existing, type(entry)):
-        entry, lost_id = written_over(entry, existing)
-        if lost_id:
-            raise StateError(f"a source of {go_quote(entry.name)} cannot get another LegacyID")
     for check in checks:
         check(tx.t, entry.KIND, entry.name, checked or entry)
     protocol = default_protocol(entry) if isinstance(entry, c.ProxyConfigEntry) else None

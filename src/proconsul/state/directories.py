@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.transaction import (
     EntryTransaction,
     TransactionChange,
 )
-from proconsul.state import config_entries, connect, final_state, gateways, records
+from proconsul.state import config_entries, connect, final_state, records
 from proconsul.state.errors import StateError
 from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import DIRECTORY_RECORDS, Tables, entry_key
@@ -54,7 +54,8 @@ def apply(tx: Transaction, request: EntryTransaction) -> bool:
     """
     if not is_current(tx.t, request):
         return False
-    changes = sorted((change for change in request.changes if change.op != KEEP), key=_rank)
+    changes = [change for change in request.changes if change.op != KEEP]
+    changes.sort(key=lambda change: config_entries.change_rank(change.op, change.kind))
     replaced = {change.key: tx.t.config_entries.get(change.key) for change in changes}
     for change in changes:
         _change_entry(tx, change)
@@ -64,23 +65,10 @@ def apply(tx: Transaction, request: EntryTransaction) -> bool:
     return True
 
 
-def _rank(change: TransactionChange) -> int:
-    """Writes precede deletions, so that a service keeps its virtual IP if one entry replaces another.
-
-    Only a gateway is deleted first, because that removes the links of both kinds of gateways with its name.
-    """
-    if change.op == c.UPSERT:
-        return 1
-    return 0 if change.kind in gateways.KINDS else 2
-
-
 def _change_entry(tx: Transaction, change: TransactionChange) -> None:
     if change.kind == c.SERVICE_INTENTIONS:  # The entry stands for the rows, too (ADR 14).
         for row in tx.t.rows_to(change.name):
             INTENTIONS.delete(tx, INTENTIONS.key(row))
-    if change.entry is not None and False in tx.t.free_virtual_ips:
-        # Otherwise this entry could get the calls for the address of a service that has just vanished.
-        tx.remove(tx.t.free_virtual_ips, False)
     config_entries.replace_unchecked(tx, change.kind, change.name, change.entry)
 
 

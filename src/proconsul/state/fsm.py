@@ -28,6 +28,7 @@ from proconsul.domain.mesh.ca.types import CA_LEAF_INCREMENT_INDEX, CALeafReques
 from proconsul.domain.system_metadata import SystemMetadataRequest
 from proconsul.state import (
     acl,
+    batch,
     config_entries,
     connect,
     coordinates,
@@ -100,7 +101,7 @@ class Fsm:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
             body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
             request: Any = decode_command(number, body) if number in _DECODED else body
-            if number == MessageType.KEY_COPY:
+            if number in _IN_PARTS:
                 if (parts := self._chunker.add_part(body, request, term)) is None:
                     return None
                 request = [decode_command(number, part) for part in parts]
@@ -257,7 +258,7 @@ _DECODED = frozenset({
     MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
     MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
     MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA, MessageType.KEY_COPY,
-    MessageType.ENTRY_TRANSACTION, *peerings.COMMANDS,
+    MessageType.ENTRY_TRANSACTION, MessageType.BATCH, *peerings.COMMANDS,
 })  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
 get the bytes, because they keep the fields that our structs lack."""
@@ -273,6 +274,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.PREPARED_QUERY: prepared_queries.apply,
     MessageType.KVS: _change_key,
     MessageType.KEY_COPY: shared_keys.apply,
+    MessageType.BATCH: batch.apply,
     MessageType.COORDINATE_BATCH_UPDATE: coordinates.batch_update,
     MessageType.AUTOPILOT: set_autopilot,
     MessageType.CONNECT_CA: connect.apply,
@@ -289,7 +291,9 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.CENSUS: lambda _tx, _body: None,  # usage figures for HashiCorp's licensing
     MessageType.FEATURE_GATES: lambda _tx, _body: None,  # switches for experiments that we lack
 }
+_IN_PARTS = frozenset({MessageType.KEY_COPY, MessageType.BATCH})
+"""The handlers of these commands get all their parts, once the last one is here."""
 _VERBATIM = frozenset(
-    {MessageType.KVS, MessageType.KEY_COPY, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS}
+    {MessageType.KVS, *_IN_PARTS, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS}
 )
 """These commands are protobuf, or have no nested values."""

@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from itertools import chain
 from operator import attrgetter
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -131,6 +131,12 @@ class SortedRows(Generic[V]):
         part._replace(0, 0, first + whole + last)
         for chunk in part._chunks:
             chunk.is_shared = True
+        return part
+
+    def without_indexes(self) -> SortedRows[Any]:
+        """Returns a `part` with all rows that also accepts rows without an index. Do not use its `newest`."""
+        part: SortedRows[Any] = self.part()
+        part._index_of = _no_index
         return part
 
     def differences(self, other: SortedRows[V]) -> Iterator[tuple[str, V | None, V | None]]:

@@ -158,8 +158,12 @@ class Transaction:
         else:
             self.parent.raised_locally.append(local_index_key(self.peer))
 
-    def rollback(self) -> None:
-        """Undoes all changes, the newest first."""
-        while self._undo:
+    def savepoint(self) -> int:
+        """Returns the argument with which `rollback` keeps the changes that were made until now."""
+        return len(self._undo)
+
+    def rollback(self, savepoint: int = 0) -> None:
+        """Undoes all changes, or those after a savepoint, the newest first."""
+        while len(self._undo) > savepoint:
             function, arguments = self._undo.pop()
             function(*arguments)

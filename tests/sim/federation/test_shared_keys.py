@@ -11,8 +11,8 @@ import pytest
 
 from proconsul.compat.releases import OUTDATED
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.sync import ChangesRequest, KnownRows
 from proconsul.domain.kv import sharing
-from proconsul.domain.kv.sharing import KeyChangesRequest, KnownKeys
 from proconsul.rpc import methods
 from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
@@ -119,12 +119,12 @@ def test_a_hostile_branch_gets_no_other_key(federation: Federation) -> None:
     await_keys(federation["t1"], {"prices/ours": "for-this-branch"})
     attacker = BranchAttacker(federation["t1"], federation.token)
     served = server_of(s1).store.tables.shared_prefixes
-    known = [KnownKeys(prefix, was_original=True) for prefix in ("", "prices", *served)]
+    known = [KnownRows(prefix, was_original=True) for prefix in ("", "prices", *served)]
     received = b"".join(
         attacker.call(
             s1,
             methods.KVS_SHARED_CHANGES,
-            KeyChangesRequest(token=federation.token, datacenter="dc1", site=site, known=known),
+            ChangesRequest(token=federation.token, datacenter="dc1", site=site, known=known),
         ).received
         for site in ("dc2", "dc9", "dc1", "", "*")
     )
@@ -140,7 +140,7 @@ def test_a_full_member_needs_its_replication_token(federation: Federation) -> No
     reader = token_with(federation, 'operator = "write"\nacl = "read"')
     attacker = BranchAttacker(federation["t1"], "")
     for token, is_served in (("", False), (reader, False), (federation.token, True)):
-        request = KeyChangesRequest(token=token, datacenter="dc1", site="dc2")
+        request = ChangesRequest(token=token, datacenter="dc1", site="dc2")
         attempt = attacker.call(federation["s1"], methods.KVS_SHARED_CHANGES, request)
         assert (attempt.error is None) == is_served
 

@@ -8,14 +8,15 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from proconsul.domain.base import decode, encode
+from proconsul.domain.base import bytes_of, decode, encode
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.kv.types import DirEntry
-from proconsul.federation.shared_keys import history, transfer
-from proconsul.federation.shared_keys.history import KeyHistory, ResponseCapacity
-from proconsul.federation.shared_keys.transfer import Transfer
-from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.federation.sync import history, transfer
+from proconsul.federation.sync.history import ResponseCapacity, RowHistory
+from proconsul.federation.sync.transfer import Transfer
+from proconsul.federation.sync.tree import StoredTree, empty_tree
 from proconsul.state import sorted_rows
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import run_to_completion
@@ -36,7 +37,7 @@ class Primary:
         self.restart()
 
     def restart(self) -> None:
-        self._histories = {prefix: KeyHistory(KeyTree.empty()) for prefix in PREFIXES}
+        self._histories = {prefix: RowHistory(empty_tree(SortedRows())) for prefix in PREFIXES}
 
     def change(self, count: int) -> None:
         rng = self._rng
@@ -51,36 +52,35 @@ class Primary:
         for prefix, keys in self._histories.items():
             keys.advance(run_to_completion(keys.tree.updated(self.rows.part(prefix))))
 
-    async def ask(self, _tag: str, known: list[s.KnownKeys]) -> s.KeyChanges:
+    async def ask(self, request: ChangesRequest) -> Changes:
         self.between()
         self.change(0)
-        named = {row.prefix: row for row in decode(encode(known), list[s.KnownKeys])}
-        capacity = ResponseCapacity()
+        named = {row.prefix: row for row in decode(encode(request.known), list[KnownRows])}
+        capacity = ResponseCapacity(600)
         shares = [
             replace(
-                keys.changes_for(named.get(prefix, s.KnownKeys()), capacity),
+                keys.changes_for(named.get(prefix, KnownRows()), capacity),
                 share=s.SharedPrefix(prefix, version=s.KeysVersion(digest=keys.tree.digest)),
             )
             for prefix, keys in self._histories.items()
         ]
         self.sent_rows += sum(len(changes.rows or ()) for changes in shares)
-        return decode(encode(s.KeyChanges(tag="new", shares=shares)), s.KeyChanges)
+        return decode(encode(Changes(tag="new", shares=shares)), Changes)
 
 
 def contents(rows: SortedRows[DirEntry]) -> dict[str, tuple[int, bytes]]:
-    return {key: (row.flags, row.value) for key, row in rows.items()}
+    return {key: (row.flags, bytes_of(row.raw_value)) for key, row in rows.items()}
 
 
 def transfer_from(rows: SortedRows[DirEntry]) -> Transfer:
-    async def local(prefix: str) -> KeyTree:
-        return run_to_completion(KeyTree.empty().updated(rows.part(prefix)))
+    async def local(prefix: str) -> StoredTree:
+        return run_to_completion(empty_tree(SortedRows()).updated(rows.part(prefix)))
 
     return Transfer(local)
 
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "RESPONSE_BYTES", 600)
     monkeypatch.setattr(history, "CHANGED_KEYS_MAX", 30)
     monkeypatch.setattr(transfer, "NAMED_ROWS_MAX", 10)
     monkeypatch.setattr(sorted_rows, "CHUNK_ROWS_MAX", 8)
@@ -139,14 +139,14 @@ async def test_only_the_rows_that_differ_travel(restarts: bool) -> None:
 @pytest.mark.parametrize(
     ("changes", "error"),
     [
-        (s.ShareChanges(s.SharedPrefix("a/"), rows=[s.SharedRow("other")]), "not under"),
-        (s.ShareChanges(s.SharedPrefix("")), "not under"),
-        (s.ShareChanges(s.SharedPrefix("a/")), "faster than"),
+        (TreeChanges(s.SharedPrefix("a/"), rows=[s.SharedRow("other")]), "not under"),
+        (TreeChanges(s.SharedPrefix("")), "not under"),
+        (TreeChanges(s.SharedPrefix("a/")), "faster than"),
     ],
 )
-async def test_a_response_that_cannot_be_right_fails(changes: s.ShareChanges, error: str) -> None:
-    async def ask(_tag: str, _known: list[s.KnownKeys]) -> s.KeyChanges:
-        return s.KeyChanges(tag="new", shares=[changes])
+async def test_a_response_that_cannot_be_right_fails(changes: TreeChanges, error: str) -> None:
+    async def ask(_request: ChangesRequest) -> Changes:
+        return Changes(tag="new", shares=[changes])
 
     with pytest.raises(DomainError, match=error):
         await transfer_from(SortedRows()).run(ask, {}, "")

@@ -72,6 +72,12 @@ def entry_for(
     return copy
 
 
+def distinguished(entry: c.ConfigEntry, branches: Set[str]) -> Set[str]:
+    """Returns the branches whose result of `entry_for` may differ from that of any other name."""
+    names_sites = entry.KIND == c.MESH or isinstance(entry, c.SharedKeysConfigEntry)
+    return branches if names_sites else shared_with(entry) & branches
+
+
 def _disclosed(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
     if entry.KIND in c.LOCAL_KINDS or has_private_key(entry):
         return None

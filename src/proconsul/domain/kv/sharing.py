@@ -1,7 +1,4 @@
-"""The records, the command and the messages by which keys are shared with other datacenters (ADR 86).
-
-A digest or a row hash has `HASH_BYTES` bytes. Lists of them travel as one byte field.
-"""
+"""The records and the command by which keys are shared with other datacenters (ADR 86)."""
 
 from __future__ import annotations
 
@@ -14,11 +11,9 @@ from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, Uint64
-from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.domain.system_metadata import Record
 from proconsul.util.goquote import go_quote
 
-HASH_BYTES = 16
 ROW_OVERHEAD_BYTES = 24
 """The approximate size of an encoded row without its key and its value."""
 SHARES_MAX = 64
@@ -143,7 +138,7 @@ def read_only_message(prefix: str, primary: str) -> str:
 
 
 class SharedRow(GoStruct, frozen=True, gc=False):
-    """The part of a key that is copied. Locks and indexes belong to each datacenter."""
+    """The part of a key, or of another row, that is copied. Locks and indexes belong to each datacenter."""
 
     key: str = ""
     flags: Uint64 = 0
@@ -170,49 +165,3 @@ class KeyCopyRequest(GoStruct, frozen=True, gc=False):
     prefixes: list[PrefixChange] | None = None
     rows: list[SharedRow] | None = None
     deleted: list[str] | None = None
-
-
-class KnownKeys(GoStruct, frozen=True, gc=False):
-    """What a datacenter has of one prefix: the keys with the digest `base`, except in `buckets`."""
-
-    prefix: str = ""
-    base: str = ""
-    raw_buckets: Raw = NIL
-    """The numbers of buckets, one in each byte."""
-    raw_hashes: Raw = NIL
-    """The hashes of its rows in these buckets."""
-    stored: str = ""
-    """The digest of the copy that its applications see, or "" if they have none."""
-    was_original: bool = False
-    """True if it has the keys because it was their primary."""
-
-
-class KeyChangesRequest(QueryOptions, frozen=True, gc=False):
-    """The request of `KVS.SharedChanges`. It blocks while the response would have the same `tag`."""
-
-    datacenter: str = ""
-    site: str = ""
-    """The calling datacenter."""
-    tag: str = ""
-    known: list[KnownKeys] | None = None
-
-
-class ShareChanges(GoStruct, frozen=True, gc=False):
-    """What a datacenter lacks of one prefix."""
-
-    share: SharedPrefix = SharedPrefix()
-    """The record for a complete copy. It has only the prefix if `is_suspended`."""
-    is_suspended: bool = False
-    overwrites: bool = False
-    rows: list[SharedRow] | None = None
-    raw_surplus: Raw = NIL
-    """The hashes of the caller's rows that the primary does not have."""
-    raw_digests: Raw = NIL
-    """The digests of all buckets, if these changes are not complete."""
-
-
-class KeyChanges(QueryMeta, frozen=True, gc=False):
-    """All prefixes that the caller gets, at one moment. `shares` is empty if the request had this `tag`."""
-
-    tag: str = ""
-    shares: list[ShareChanges] | None = None

@@ -17,7 +17,7 @@ from proconsul.compat.rules import RuleSet
 from proconsul.compat.servers import Requirement, ServerSet
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as acl
-from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
+from proconsul.domain.base import GoStruct, bytes_of, decode, is_byte_field, is_nil
 from proconsul.domain.catalog.coordinate import NodeCoordinate
 from proconsul.domain.catalog.types import DeregisterRequest, RegisterRequest, mesh_name
 from proconsul.domain.catalog.validate import free_form_problem, is_uuid
@@ -26,6 +26,7 @@ from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.sharing import KeyCopyRequest
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
+from proconsul.domain.log.batch import BATCHED_TYPES, BatchPart
 from proconsul.domain.log.loose_fields import check_loose_fields
 from proconsul.domain.log.messages import CHUNKS_MAX, PEERING_COMMANDS, MessageType
 from proconsul.domain.mesh.ca import types as ca
@@ -91,6 +92,7 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.RECORD: SystemMetadataEntry,
     MessageType.KEY_COPY: KeyCopyRequest,
     MessageType.ENTRY_TRANSACTION: EntryTransaction,
+    MessageType.BATCH: BatchPart,
 }
 COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.SYSTEM_METADATA: Requirement("system metadata", Capability.SYSTEM_METADATA),
@@ -100,6 +102,7 @@ COMMAND_NEEDS: dict[int, Requirement] = {
     MessageType.ENTRY_TRANSACTION: Requirement(
         "the transaction of `config apply`", Capability.CONFIG_TRANSACTIONS
     ),
+    MessageType.BATCH: Requirement("a batch of replicated changes", Capability.SYNCHRONISATION),
     **dict.fromkeys(PEERING_COMMANDS, Requirement("peerings", Capability.PEERING)),
 }
 """The commands that a leader proposes only if all servers have a capability."""
@@ -131,6 +134,9 @@ def check_command(type_: MessageType, body: bytes, peer: str = "") -> None:
         request = decode_command(type_, body)
     if request_type is KeyCopyRequest and not request.sequence < request.count <= CHUNKS_MAX:
         raise WireError(f"the shared keys need over {CHUNKS_MAX} entries: share fewer of them")
+    if request_type is BatchPart:
+        _check_batch(request)
+        return
     if request_type is EntryTransaction:
         request = _checked_entries(request)
     if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
@@ -139,6 +145,15 @@ def check_command(type_: MessageType, body: bytes, peer: str = "") -> None:
         check_loose_fields(struct)
         _check_for_consul(struct)
         _check_peer(struct, peer)
+
+
+def _check_batch(part: BatchPart) -> None:
+    if not part.sequence < part.count <= CHUNKS_MAX:
+        raise WireError(f"a batch cannot have over {CHUNKS_MAX} parts")
+    for data in map(bytes_of, part.commands or ()):
+        if not data or data[0] not in BATCHED_TYPES:
+            raise WireError("a batch encloses another command than those of replication")
+        check_command(MessageType(data[0]), data[1:])
 
 
 def _checked_entries(request: EntryTransaction) -> list[ConfigEntry]:

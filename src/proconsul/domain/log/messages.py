@@ -76,6 +76,8 @@ class MessageType(IntEnum):
     """Our own (`domain.kv.sharing`), in the log only. It always has a guard."""
     ENTRY_TRANSACTION = 123
     """Our own (`domain.mesh.config_entries.transaction`), in the log only. It always has a guard."""
+    BATCH = 124
+    """Our own (`domain.log.batch`), in the log only. It always has a guard."""
 
 
 PEERING_COMMANDS = range(MessageType.PEERING_WRITE, MessageType.PEERING_SECRETS_WRITE + 1)

@@ -13,13 +13,11 @@ from msgspec.structs import replace
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.options import QueryMeta
+from proconsul.federation.sync.branch_rows import UNNAMED
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
-
-_UNNAMED = "\0"
-"""A branch that is in no scope."""
 
 
 class _Row(NamedTuple):
@@ -53,7 +51,7 @@ def list_for_branches(
     acl: AclQueries, ledger: TokenLedger, now_ns: int
 ) -> Steps[QueryResult[BranchTokenList]]:
     """Evaluates the part of the list that all branches share. `now_ns` is Unix time."""
-    view = BranchAcls(acl, ledger, _UNNAMED)
+    view = BranchAcls(acl, ledger, UNNAMED)
 
     def row(token: t.ACLToken) -> _Row | None:
         if token.is_expired(now_ns):

@@ -16,6 +16,7 @@ from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.roles import ROLES
+from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys.obstacles import (
@@ -24,8 +25,8 @@ from proconsul.federation.shared_keys.obstacles import (
     may_overwrite,
 )
 from proconsul.federation.shared_keys.plan import BlockedPrefix, RoundPlan
-from proconsul.federation.shared_keys.transfer import Transfer
-from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.federation.sync.transfer import Transfer
+from proconsul.federation.sync.tree import StoredTree, empty_tree
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
@@ -34,6 +35,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import provenance
 from proconsul.server.replication.replicator import Replicator, RoundProgress
 from proconsul.state.shared_keys import stamp_of
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.watch import Watch
 from proconsul.util.goquote import go_quote
 from proconsul.util.listing import some_names
@@ -48,7 +50,7 @@ class Copies:
     def __init__(self, context: ServerContext, settle: Callable[[], Awaitable[None]]) -> None:
         self._context = context
         self._settle = settle
-        self._local: dict[str, KeyTree] = {}
+        self._local: dict[str, StoredTree] = {}
         self._transfer = Transfer(self._local_tree)
         self._tag = ""
         """The tag of the last response that was committed."""
@@ -117,7 +119,7 @@ class Copies:
         return False
 
     async def _obstacles(
-        self, share: s.SharedPrefix, local: KeyTree, received: KeyTree
+        self, share: s.SharedPrefix, local: StoredTree, received: StoredTree
     ) -> KeyObstacles:
         context = self._context
         copies = self._copies(share.prefix)
@@ -132,19 +134,19 @@ class Copies:
         records = self._context.store.tables.shared_prefixes.values()
         return [record for record in records if s.overlaps(record.prefix, prefix)]
 
-    async def _local_tree(self, prefix: str) -> KeyTree:
+    async def _local_tree(self, prefix: str) -> StoredTree:
         """Returns the tree of the keys as they are at the call."""
         rows = self._context.store.tables.kvs.part(prefix)
-        tree = self._local.get(prefix) or KeyTree.empty()
+        tree = self._local.get(prefix) or empty_tree(SortedRows())
         self._local[prefix] = tree = await run_steps(tree.updated(rows), internal=True)
         return tree
 
-    async def fetch(self, min_index: int, token: str) -> tuple[int, s.KeyChanges | None]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, Changes | None]:
         """Receives the primary's keys. Returns None in place of the response if nothing has changed."""
         context = self._context
         await self._settle()
         stored = {
-            prefix: s.KnownKeys(
+            prefix: KnownRows(
                 stored=(await self._local_tree(prefix)).digest,
                 was_original=context.datacenter
                 in (record.version.primary, *(record.former_primaries or ())),
@@ -155,16 +157,13 @@ class Copies:
         response = await self._transfer.run(partial(self._request, min_index, token), stored, tag)
         return response.index, None if response.tag == tag else response
 
-    async def _request(
-        self, min_index: int, token: str, tag: str, known: list[s.KnownKeys]
-    ) -> s.KeyChanges:
-        request = s.KeyChangesRequest(
+    async def _request(self, min_index: int, token: str, request: ChangesRequest) -> Changes:
+        request = replace(
+            request,
             token=token,
-            min_query_index=min_index if tag else 0,
+            min_query_index=min_index if request.tag else 0,
             max_query_time_ns=WAIT_NS,
             site=self._context.datacenter,
-            tag=tag,
-            known=known,
         )
         try:
             return await self._context.primary.read(methods.KVS_SHARED_CHANGES, request)
@@ -172,9 +171,9 @@ class Copies:
             if self._entries():
                 raise
             # The primary was downgraded after the sharing ended.
-            return s.KeyChanges(tag="none")
+            return Changes(tag="none")
 
-    async def commit(self, rows: s.KeyChanges, last_index: int, progress: RoundProgress) -> None:
+    async def commit(self, rows: Changes, last_index: int, progress: RoundProgress) -> None:
         """Makes all copies equal to the response in one step, so that each transaction appears whole."""
         context = self._context
         shares = {changes.share.prefix: changes for changes in rows.shares or ()}
@@ -197,7 +196,7 @@ class Copies:
         self._local = {prefix: tree for prefix, tree in self._local.items() if prefix in needed}
         self._tag = rows.tag
 
-    async def _add_prefix(self, plan: RoundPlan, changes: s.ShareChanges) -> None:
+    async def _add_prefix(self, plan: RoundPlan, changes: TreeChanges) -> None:
         """Copies a prefix, or else the parts of it that were copied before. Other copies in it stay."""
         share = changes.share
         copies = self._copies(share.prefix)

@@ -10,10 +10,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.domain.kv.sharing import EARLIER_MAX, SHARED_PREFIXES, KeysVersion, SharedPrefix
+from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS, SharedKeysConfigEntry
 from proconsul.federation.shared_keys.copies import Copies
 from proconsul.federation.shared_keys.originals import Originals
-from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.federation.sync.tree import empty_tree
 from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Endpoint
 from proconsul.runtime.backoff import remote_backoff
@@ -22,6 +23,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import CopyCommand, present_term
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.replication.shared_keys")
@@ -73,7 +75,7 @@ async def _present_version(context: ServerContext, record: SharedPrefix) -> Keys
     index, rows, _ = context.store.kv.part(record.prefix)
     if record.is_original:
         version = replace(version, generation=context.recovered_ms, index=index)
-    tree = await run_steps(KeyTree.empty().updated(rows), internal=True)
+    tree = await run_steps(empty_tree(SortedRows[DirEntry]()).updated(rows), internal=True)
     return replace(version, digest=tree.digest)
 
 

@@ -22,8 +22,9 @@ from collections.abc import Iterable, Iterator, Sequence, Set
 
 from msgspec import Struct
 
+from proconsul.domain.federation.sync import TreeChanges
 from proconsul.domain.kv import sharing as s
-from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.federation.sync.tree import StoredTree
 from proconsul.util.steps import Steps
 
 
@@ -45,7 +46,7 @@ class KeyObstacles(Struct, frozen=True):
 
 def find_obstacles(
     share: s.SharedPrefix,
-    trees: tuple[KeyTree, KeyTree],
+    trees: tuple[StoredTree, StoredTree],
     locked: Iterable[str],
     copies: Iterable[s.SharedPrefix],
     provenance: Sequence[s.Provenance],
@@ -93,7 +94,7 @@ def _descended(share: s.SharedPrefix, provenance: Iterable[s.Provenance]) -> Ite
 
 
 def may_overwrite(
-    changes: s.ShareChanges, obstacles: KeyObstacles, copies: Iterable[s.SharedPrefix]
+    changes: TreeChanges, obstacles: KeyObstacles, copies: Iterable[s.SharedPrefix]
 ) -> bool:
     """Returns True if the operator has asked to replace these keys.
 

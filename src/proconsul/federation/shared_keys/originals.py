@@ -17,23 +17,31 @@ from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import DomainError, NoLeaderError
+from proconsul.domain.federation.sync import (
+    HASH_BYTES,
+    Changes,
+    ChangesRequest,
+    KnownRows,
+    TreeChanges,
+)
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.entry import WILDCARD
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
-from proconsul.federation.shared_keys.history import KeyHistory, ResponseCapacity
-from proconsul.federation.shared_keys.tree import KeyTree
-from proconsul.rpc.blocking import next_change, wait_s
+from proconsul.federation.sync.feed import Feed, Offer, OfferedTree
+from proconsul.federation.sync.history import RowHistory
+from proconsul.federation.sync.tree import StoredTree, empty_tree
+from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
-from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import present_term
-from proconsul.server.reads import with_meta
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.watch import Watch
 from proconsul.util.goquote import go_quote
 from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
 
+RESPONSE_BYTES = 256 << 10
 LAG_S = 10.0
 """A datacenter lags if it has lacked a change for this long."""
 
@@ -46,7 +54,7 @@ class _Share(Struct):
     """What a datacenter stores with a copy of the present keys."""
     began_s: float
     """Since when this leader has served the prefix, on the loop's clock."""
-    history: KeyHistory = field(default_factory=lambda: KeyHistory(KeyTree.empty()))
+    history: RowHistory = field(default_factory=lambda: RowHistory(empty_tree(SortedRows())))
     problem: Finding | None = None
     behind_since_s: dict[str, float | None] = field(default_factory=dict)
     """By datacenter: since when it has lacked a change, or None. It has no row before its first copy."""
@@ -57,6 +65,11 @@ class _Share(Struct):
         """Returns True if a datacenter gets the keys. A confined former primary needs the entry."""
         is_former_primary = not is_branch and site in (self.record.former_primaries or ())
         return is_former_primary or self.entry.includes(site, is_branch=is_branch)
+
+    def note_sent(self, site: str, digest: str) -> None:
+        """Notes the digest in a response. A transfer counts from its first response."""
+        if site not in self.sent or self.sent[site][0] != digest:
+            self.sent[site] = digest, asyncio.get_running_loop().time()
 
     def note_stored(self, site: str, stored: str) -> None:
         """Notes the digest of a datacenter's copy."""
@@ -90,7 +103,7 @@ class Originals:
         """Fires once `_shares` is outdated."""
         self._index = 0
         self._refreshing = asyncio.Lock()
-        self._changed = Signal()
+        self._feed = Feed(context, RESPONSE_BYTES)
 
     async def follow(self) -> None:
         """Wakes the waiting datacenters after each change, until it is cancelled."""
@@ -100,9 +113,9 @@ class Originals:
         finally:
             self._shares = {}
             self._watch = None
-            self._changed.fire()
+            self._feed.reset()
 
-    async def changes(self, request: s.KeyChangesRequest, call: Call) -> s.KeyChanges:
+    async def changes(self, request: ChangesRequest, call: Call) -> Changes:
         """`KVS.SharedChanges`. It is denied rather than filtered, so a missing prefix is no longer shared."""
         context = self._context
         if not call.branch:
@@ -111,25 +124,22 @@ class Originals:
             await context.consistent_read()
         site = call.branch or request.site
         known = {row.prefix: row for row in (request.known or ())[: 2 * s.SHARES_MAX]}
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + wait_s(request.max_query_time_ns, context.blocking_limits, context.rng)
-        while True:
+
+        async def present() -> Offer:
             await self._refresh()
             shares = list(self._shares_of(site, known, is_branch=bool(call.branch)))
             for share in shares:
-                share.note_stored(site, known.get(share.entry.prefix, s.KnownKeys()).stored)
-            tag = _tag(shares)
-            if tag != request.tag:
-                for share in shares:
-                    share.sent[site] = share.history.tree.digest, clock()
-                capacity = ResponseCapacity()
-                listed = [_changes(share, site, known, capacity) for share in shares]
-                return with_meta(context, s.KeyChanges(tag=tag, shares=listed), self._index)
-            if not await self._changed.wait(deadline - clock()):
-                return with_meta(context, s.KeyChanges(tag=tag), self._index)
+                share.note_stored(site, known.get(share.entry.prefix, KnownRows()).stored)
+            return Offer(_tag(shares), self._index, [_offered(share, site) for share in shares])
+
+        response = await self._feed.respond(site, request, present)
+        for changes in response.shares or ():
+            if share := self._shares.get(changes.share.prefix):
+                share.note_sent(site, changes.share.version.digest)
+        return response
 
     def _shares_of(
-        self, site: str, known: dict[str, s.KnownKeys], *, is_branch: bool
+        self, site: str, known: dict[str, KnownRows], *, is_branch: bool
     ) -> Iterator[_Share]:
         """A former primary keeps a suspended prefix, so that promoting it again resumes the sharing."""
         for prefix, share in self._shares.items():
@@ -158,7 +168,7 @@ class Originals:
         if not context.is_leader:
             raise NoLeaderError
 
-    def _load(self, index: int) -> Steps[tuple[Watch, list[tuple[_Share, KeyTree]]]]:
+    def _load(self, index: int) -> Steps[tuple[Watch, list[tuple[_Share, StoredTree]]]]:
         """Reads the store in its first step. The result is not published yet."""
         context = self._context
         store = context.store
@@ -188,7 +198,7 @@ class Originals:
             loaded.append((replace(share, entry=entry, record=record, problem=problem), tree))
         return watch.merged(records_watch, *(part.watch for part in parts)), loaded
 
-    def _publish(self, loaded: list[tuple[_Share, KeyTree]]) -> None:
+    def _publish(self, loaded: list[tuple[_Share, StoredTree]]) -> None:
         now_s = asyncio.get_running_loop().time()
         for share, tree in loaded:
             if tree.digest != share.history.tree.digest:
@@ -197,7 +207,7 @@ class Originals:
                 }
             share.history.advance(tree)
         self._shares = {share.entry.prefix: share for share, _ in loaded}
-        self._changed.fire()
+        self._feed.wake()
 
     def findings(self) -> Iterator[Finding]:
         """Yields one finding for each suspended prefix, and one for each datacenter that lags."""
@@ -235,20 +245,17 @@ def _tag(shares: list[_Share]) -> str:
         for row in shares
     ]
     switches = [(row.entry.overwrite_local_keys, row.record.former_primaries) for row in shares]
-    return sha256(encode((parts, switches))).hexdigest()[: 2 * s.HASH_BYTES]
+    return sha256(encode((parts, switches))).hexdigest()[: 2 * HASH_BYTES]
 
 
-def _changes(
-    share: _Share, site: str, known: dict[str, s.KnownKeys], capacity: ResponseCapacity
-) -> s.ShareChanges:
-    if share.problem:
-        return s.ShareChanges(share.record, is_suspended=True)
-    changes = share.history.changes_for(known.get(share.entry.prefix, s.KnownKeys()), capacity)
+def _offered(share: _Share, site: str) -> OfferedTree:
     # The writer of an entry has not asked to replace the keys of a datacenter that it omits.
     overwrites = share.entry.overwrite_local_keys and site not in (
         share.record.former_primaries or ()
     )
-    return replace(changes, share=share.record, overwrites=overwrites)
+    is_suspended = share.problem is not None
+    header = TreeChanges(share.record, is_suspended, overwrites and not is_suspended)
+    return OfferedTree(header, share.history.tree, share.history)
 
 
 def _incomplete(entry: SharedKeysConfigEntry, primary: str) -> Finding:

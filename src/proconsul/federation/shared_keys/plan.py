@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.kv import sharing as s
 from proconsul.federation.shared_keys.obstacles import KeyObstacles
-from proconsul.federation.shared_keys.tree import KeyTree
+from proconsul.federation.sync.tree import StoredTree
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import CopyCommand
 from proconsul.server.replication.replicator import NAMES_PER_LINE, RoundProgress
@@ -45,7 +45,7 @@ class RoundPlan(Struct):
                 self.command.store(copy)
 
     def follow(
-        self, record: s.SharedPrefix, trees: tuple[KeyTree, KeyTree], stamp: list[int]
+        self, record: s.SharedPrefix, trees: tuple[StoredTree, StoredTree], stamp: list[int]
     ) -> Steps[None]:
         """Makes the local keys under the record's prefix equal to the received ones."""
         local, received = trees

@@ -14,6 +14,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.errors import UnknownKindError
+from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
@@ -216,7 +217,6 @@ def config_entries(context: ServerContext) -> Subsystem:
     directories = Directories(context, changing_chain)
     reads = ConfigEntryReads(context)
     chains = DiscoveryChain(context)
-    copying = replicator(context)
     return Subsystem(
         [
             Endpoint(
@@ -240,6 +240,5 @@ def config_entries(context: ServerContext) -> Subsystem:
             ),
         ],
         prepare=partial(bootstrap_config_entries, context),
-        secondary_routines={"config-entry-replication": copying.run},
-        replicators={"config-entries": copying},
+        replicators={RowKind.ENTRIES.value: replicator(context)},
     )

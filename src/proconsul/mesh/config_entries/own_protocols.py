@@ -38,6 +38,14 @@ def overridden(
     return causes
 
 
+def override_warning(service: str, cause: c.ConfigEntry) -> str:
+    """Returns the line for the log about one result of `overridden`."""
+    return (
+        f"the centre's {cause.kind}/{cause.name} overrides the -protocol of {service}. To change that,"
+        " write its service-defaults at the centre"
+    )
+
+
 def _services(entry: c.ConfigEntry, chains: ChainEntries) -> set[str]:
     """Returns the services whose protocols matter to the entry, in lower case."""
     starts = {entry.name, *entry.related_services()}

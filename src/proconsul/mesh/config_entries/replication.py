@@ -1,12 +1,13 @@
 """Copies the primary's config entries into the Raft of a secondary (`agent/consul/config_replication.go`).
 
-The loop is `server.replication.replicator`'s. Contents are compared, so that a new leader does not rewrite
-what is equal: every write would wake every proxy.
+It compares whole lists, so it runs only where `federation.sync` cannot. Contents are compared, so that a new
+leader does not rewrite what is equal: every write would wake every proxy.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -29,7 +30,7 @@ from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.intentions import commit_entry
-from proconsul.mesh.config_entries.own_protocols import overridden
+from proconsul.mesh.config_entries.own_protocols import overridden, override_warning
 from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
@@ -106,11 +107,7 @@ class ConfigEntryReplica:
                 await progress.apply(partial(self._apply, operations, progress))
                 problems = await self._write_difference(wanted, progress)
         progress.begin(len(problems))
-        for _, problem in islice(unsafe_chains(self._context.store.tables), NAMES_PER_LINE):
-            progress.log.warning(
-                "%s, so peers cannot call it. Change its service-resolver, or stop exporting it",
-                problem,
-            )
+        warn_of_exports(self._context, progress.log)
         if rows.is_filtered:
             raise PermissionDeniedError(
                 "the replication token may not read all config entries, so none is deleted: "
@@ -124,10 +121,7 @@ class ConfigEntryReplica:
             f"{e.kind}/{e.name}: {path}" for e in rows.entries for path in unsupported_fields_in(e)
         ]
         if lacking:
-            raise IncompleteCopyError(
-                f"proconsul stores but {CANNOT_APPLY} {len(lacking)} of the config entries or their "
-                f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
-            )
+            raise IncompleteCopyError(unsupported_message(lacking))
 
     async def _copy_records(
         self, records: Sequence[DirectoryRecord] | UnsetType, progress: RoundProgress
@@ -157,10 +151,7 @@ class ConfigEntryReplica:
         own = [entry for entry in stored if entry.meta == mark]
         causes = overridden(own, central) if own else {}
         for name, cause in sorted(causes.items()):
-            progress.log.warning(
-                "the centre's %s/%s overrides the -protocol of %s. To change that, write"
-                " its service-defaults at the centre", cause.kind, cause.name, name,
-            )  # fmt: skip
+            progress.log.warning("%s", override_warning(name, cause))
         return [entry for entry in own if entry.name not in causes]
 
     async def _write_difference(
@@ -195,6 +186,23 @@ class ConfigEntryReplica:
             await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])
+
+
+def warn_of_exports(context: ServerContext, log: logging.Logger) -> None:
+    """Logs the exported services that the primary's entries have made unreachable for peers."""
+    for _, problem in islice(unsafe_chains(context.store.tables), NAMES_PER_LINE):
+        log.warning(
+            "%s, so peers cannot call it. Change its service-resolver, or stop exporting it",
+            problem,
+        )
+
+
+def unsupported_message(parts: Sequence[str]) -> str:
+    """Returns the error for the kinds and fields of copied entries that have no effect here."""
+    return (
+        f"proconsul stores but {CANNOT_APPLY} {len(parts)} of the config entries or their "
+        f"fields: {'; '.join(parts[:NAMES_PER_LINE])}"
+    )
 
 
 def _with_unlisted(

@@ -352,6 +352,5 @@ def intentions(context: ServerContext) -> Subsystem:
             Endpoint(methods.INTENTION_MATCH, Cost.ROWS, endpoints.match),
             Endpoint(methods.INTENTION_CHECK, Cost.ROWS, endpoints.check),
         ],
-        secondary_routines={"intention-replication": copying.run} if copying is not None else {},
         replicators={"intentions": copying} if copying is not None else {},
     )

@@ -1,7 +1,7 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
-The loop is `server.replication.replicator`'s. Rows and `service-intentions` entries come in one response,
-so that an intention that changes its form is never missing (ADR 14).
+It compares whole lists, so it runs only where `federation.sync` cannot. Rows and `service-intentions` entries
+come in one response, so that an intention that changes its form is never missing (ADR 14).
 """
 
 from __future__ import annotations
@@ -163,10 +163,7 @@ class IntentionReplica:
             # A server of Consul joined meanwhile.
             await self.commit(rows, 0, progress)
         elif problems:
-            raise IncompleteCopyError(
-                f"{CANNOT_APPLY} {len(problems)} of the service-intentions, whose conditional sources are "
-                f"denied here: {'; '.join(problems[:NAMES_PER_LINE])}"
-            )
+            raise IncompleteCopyError(denials_message(problems))
 
     async def _reach(self, wanted: Stored, progress: RoundProgress) -> list[str]:
         """Writes entries, then rows, and deletes entries last. Returns why entries became denials."""
@@ -232,6 +229,14 @@ class IntentionReplica:
             changes = [change for group in batch for change in group]
             await progress.apply(partial(commit_rows, self._context, changes), len(changes))
             progress.log_deleted([_name(row) for op, row in changes if op == ixn.DELETE])
+
+
+def denials_message(problems: Sequence[str]) -> str:
+    """Returns the error for the entries that were stored as denials, given the reason for each."""
+    return (
+        f"{CANNOT_APPLY} {len(problems)} of the service-intentions, whose conditional sources are "
+        f"denied here: {'; '.join(problems[:NAMES_PER_LINE])}"
+    )
 
 
 def _name(row: Intention) -> str:

@@ -13,6 +13,7 @@ from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
 from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.removal import Removal, RemovalRequest
+from proconsul.domain.federation.sync import Changes, UnitChangesRequest
 from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
@@ -77,3 +78,8 @@ FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.Primary
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])
 FEDERATION_DISCARD_CONFLICTS = write("Federation.DiscardConflicts", o.DCSpecificRequest, bool,
     owner=Owner.DATACENTER)
+
+REPLICATION_CHANGES = Method("Replication.Changes", UnitChangesRequest, Changes,
+    access=Access.SERVERS, is_synchronous=False,
+    branch=BranchAccess("Reads the changes of its view of config entries, intentions and ACLs.",
+        subject=lambda request: request.site, request_bytes_max=256 << 10))

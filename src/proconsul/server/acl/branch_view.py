@@ -88,11 +88,12 @@ class BranchAcls:
         """Returns the secret of a token's copy. The caller must have checked that it gets one."""
         return derive_secret(secret, self.branch, self._incarnation)
 
-    def scopes(self, token: t.ACLToken) -> set[str]:
-        """Returns the datacenters that the token's policies and identities name, also through roles."""
+    def scopes(self, row: t.ACLToken | t.ACLRole) -> set[str]:
+        """Returns the datacenters that a row's policies and identities name, also through a token's roles."""
         stored = self._rows.stored
-        roles = filter(None, (stored(ROLES, link.id) for link in token.roles or ()))
-        grantees: list[t.ACLToken | t.ACLRole] = [token, *roles]
+        links = row.roles if isinstance(row, t.ACLToken) else None
+        roles = filter(None, (stored(ROLES, link.id) for link in links or ()))
+        grantees: list[t.ACLToken | t.ACLRole] = [row, *roles]
         names: set[str] = set()
         for grantee in grantees:
             names.update(node.datacenter for node in grantee.node_identities or ())

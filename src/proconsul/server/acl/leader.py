@@ -1,8 +1,7 @@
 """What the leader does for ACLs (`initializeACLs` in agent/consul/leader.go).
 
 In the primary: the built-in policy, the master token of the configuration, the anonymous token, and
-accessors for tokens of before Consul 1.4. In secondaries: replication. Where tokens are kept: those
-that ended are deleted.
+accessors for tokens of before Consul 1.4. Where tokens are kept: those that ended are deleted.
 """
 
 from __future__ import annotations
@@ -10,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from functools import partial
 
 from msgspec.structs import replace
 
@@ -27,7 +25,6 @@ from proconsul.server.acl.reaper import reap_forever
 from proconsul.server.acl.replication import batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
-from proconsul.server.replication.replicator import Replicator
 from proconsul.server.subsystem import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
@@ -76,17 +73,9 @@ def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
         return loops
     if is_primary:
         loops["acl-upgrade"] = lambda: _upgrade_forever(system)
-    elif system.replication is not None:
-        for noun, loop in system.replication.loops.items():
-            loops[f"acl-{noun}-replication"] = partial(_replicate, noun, loop)
     if is_primary or system.settings.enable_token_replication:
         loops["acl-reaping"] = lambda: reap_forever(system)
     return loops
-
-
-async def _replicate(noun: str, loop: Replicator) -> None:
-    log.info("started ACL %s replication", noun.capitalize())
-    await loop.run()
 
 
 async def _forget_redacted(system: AclSystem) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
-from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_claims import LostTokens
 from proconsul.domain.errors import UnknownMethodError
@@ -98,18 +98,15 @@ def token_of(context: ServerContext, listed: ListedToken) -> ACLToken | None:
     return token if token and token_hash(token.secret_id) == listed.id else None
 
 
-async def return_lost(
-    context: ServerContext, listed: Iterable[ACLTokenListStub], token: str
-) -> bool:
-    """Offers the primary the valid tokens of machines that its list lacks. Returns True if it took any.
+async def return_lost(context: ServerContext, is_lost: Callable[[str], bool], token: str) -> bool:
+    """Offers the primary the valid tokens of machines whose accessors it lacks. Returns True if it took any.
 
     Deleting them would interrupt DNS, and might stop the gateway through which machines reach the primary.
     """
     ledger = context.membership.ledger
     if context.is_branch or not ledger.record.tokens:
         return False
-    in_primary = {stub.accessor_id for stub in listed}
-    lost = (entry for entry in ledger.record.tokens.values() if entry.accessor_id not in in_primary)
+    lost = (entry for entry in ledger.record.tokens.values() if is_lost(entry.accessor_id))
     stored = (token_of(context, entry) for entry in lost)
     secrets = [row.secret_id for row in stored if row and ledger.restorable(row.secret_id)]
     requests = [LostTokens(token, secrets=tuple(some)) for some in batched(secrets, RETURNED_MAX)]

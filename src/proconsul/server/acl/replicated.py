@@ -200,7 +200,8 @@ class ReplicatedTokens:
         read = self._context.primary.read
         request = r.ACLTokenListRequest(token=secret, include_global=True)
         response = await read(methods.ACL_TOKEN_LIST, replace(request, min_query_index=min_index))
-        if await return_lost(self._context, response.tokens or (), secret):
+        listed = {stub.accessor_id for stub in response.tokens or ()}
+        if await return_lost(self._context, lambda accessor: accessor not in listed, secret):
             response = await read(methods.ACL_TOKEN_LIST, request)
         return response.index, response.tokens or ()
 

@@ -13,17 +13,16 @@ from msgspec.structs import replace
 
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import sharing as s
+from proconsul.domain.log.batch import PART_BYTES
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
+from proconsul.server.replication.parts import commit_parts
 from proconsul.state.errors import StateError
 from proconsul.state.shared_keys import written_prefixes
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-
-PART_BYTES = 512 << 10
-"""A part of a command ends with the row that exceeds this. It is the size of Consul's chunks."""
 
 
 class CopyCommand:
@@ -66,11 +65,9 @@ class CopyCommand:
     async def commit(self, context: ServerContext) -> None:
         """Proposes the parts, and sets `is_applied`. Raises Raft's errors and `StateError`."""
         await self._keep_provenance(context)
-        operation = context.rng.getrandbits(63)
-        for sequence, (rows, deleted) in enumerate(self._parts):
-            prefixes = None if sequence else self.prefixes
-            part = s.KeyCopyRequest(operation, sequence, len(self._parts), prefixes, rows, deleted)
-            self.is_applied = await context.apply(MessageType.KEY_COPY, part) is True
+        parts = [s.KeyCopyRequest(rows=rows, deleted=deleted) for rows, deleted in self._parts]
+        parts[0] = replace(parts[0], prefixes=self.prefixes)
+        self.is_applied = await commit_parts(context, MessageType.KEY_COPY, parts) is True
 
     async def _keep_provenance(self, context: ServerContext) -> None:
         """Stores the provenance of the released prefixes first. It stays correct if the command fails."""

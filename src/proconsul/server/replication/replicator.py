@@ -2,7 +2,7 @@
 
 Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the response with
 our own state, and commits the differences to our Raft, at a limited rate. There is one `Replica` for each
-kind of data: federation states, config entries, intentions, CA roots, ACLs, and shared keys.
+kind of data that is copied by lists, and `federation.sync` has those that get only changes.
 Unlike in Consul, a list counts only if its source passed the same check before and after it (ADR 17).
 """
 
@@ -151,6 +151,8 @@ class RoundProgress:
         self._status = status
         self._limiter = limiter
         self.log = log
+        self.is_postponed = False
+        """Set it if the rows are not equal yet. The round is then neither a success nor a failure."""
 
     def log_deleted(self, names: Sequence[str]) -> None:
         """Logs the rows that were just deleted. The names must not be secrets."""
@@ -181,11 +183,14 @@ class Replicator:
         limits: RateLimits | None = None,
         metrics_prefix: str = "",
         is_needed: Callable[[], bool] = lambda: True,
+        stands_for: Sequence[Replicator] = (),
     ) -> None:
         """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds.
 
         `is_needed()` returns False while the datacenter gets no data of this kind. Reports then omit it.
+        While this one runs, the replicators in `stands_for` show its status, and their metrics follow it.
         """
+        self._stands_for = stands_for
         self.is_needed = is_needed
         limits = limits or RateLimits()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
@@ -210,6 +215,8 @@ class Replicator:
         """
         backoff = remote_backoff()
         status = self.status = ReplicationStatus(running=True)
+        for other in self._stands_for:
+            other.status = status
         try:
             while True:
                 await self._limiter.wait()
@@ -247,8 +254,9 @@ class Replicator:
             self._failed(error)
             status.remote_index = status.committed_index = index
             return
-        status.remote_index = status.committed_index = index
-        self._succeeded()
+        if not progress.is_postponed:
+            status.remote_index = status.committed_index = index
+            self._succeeded()
 
     async def _fetch(
         self, replica: Replica[Rows], token: str, last: int
@@ -308,15 +316,21 @@ class Replicator:
         status.last_success = self._wall()
         status.failures_in_a_row = 0
         status.last_error = ""
-        self._metrics.gauge(f"{self._prefix}.status", 1)
-        self._metrics.gauge(f"{self._prefix}.last_success", status.last_success)
-        self._metrics.gauge(f"{self._prefix}.index", status.remote_index)
-        self._end_round()
+        for loop in self._stands_for or (self,):
+            loop.report_round()
 
-    def _end_round(self) -> None:
+    def report_round(self) -> None:
+        """Updates the metrics from `status`, and wakes those who wait for the end of a round."""
+        status = self.status
         self.round_ended.fire()
-        self._metrics.gauge(f"{self._prefix}.lag", self.status.lag)
-        self._metrics.gauge(f"{self._prefix}.lag_indexes", self.status.lag_indexes)
+        self._metrics.gauge(f"{self._prefix}.status", int(not status.last_error))
+        if status.last_error:
+            self._metrics.incr(f"{self._prefix}.failures", 1)
+        else:
+            self._metrics.gauge(f"{self._prefix}.last_success", status.last_success)
+            self._metrics.gauge(f"{self._prefix}.index", status.remote_index)
+        self._metrics.gauge(f"{self._prefix}.lag", status.lag)
+        self._metrics.gauge(f"{self._prefix}.lag_indexes", status.lag_indexes)
 
     def _failed(self, error: BaseException) -> None:
         status = self.status
@@ -334,6 +348,5 @@ class Replicator:
         status.failures += 1
         status.failures_in_a_row += 1
         status.remote_index = 0
-        self._metrics.gauge(f"{self._prefix}.status", 0)
-        self._metrics.incr(f"{self._prefix}.failures", 1)
-        self._end_round()
+        for loop in self._stands_for or (self,):
+            loop.report_round()

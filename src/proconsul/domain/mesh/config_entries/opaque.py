@@ -52,12 +52,13 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
         return authorizer.mesh_read()
 
     def canonical(self) -> OpaqueEntry:
-        """Returns a form that is equal in all datacenters. It is only for comparisons."""
+        """Returns a form that is equal in all datacenters."""
         struct = self.struct
         if self.kind in ENTRY_TYPES:  # the state adds the fields that only we have
             struct = encode_whole(*decode_whole(struct, ENTRY_TYPES[self.kind]))
-        fields = msgpack.unpack_large(struct) | dict.fromkeys(_PER_DATACENTER)
-        return OpaqueEntry(self.kind, self.name, struct=repr(_with_sorted_keys(fields)).encode())
+        fields = msgpack.unpack_large(struct)
+        shared = {key: value for key, value in fields.items() if key not in _PER_DATACENTER}
+        return OpaqueEntry(self.kind, self.name, struct=msgpack.pack(_with_sorted_keys(shared)))
 
 
 def _with_sorted_keys(value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Computes what a datacenter lacks of one prefix, from the primary's keys and their latest changes.
+"""Computes what a datacenter lacks of one tree, from the primary's rows and their latest changes.
 
 The changes are only a shortcut, and live in the leader's memory. A caller whose digest is not among them gets
 the digests of the buckets, and then names its rows in those that differ. Nothing here does I/O.
@@ -8,16 +8,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from proconsul.domain.base import NIL, bytes_of, raw_bytes
-from proconsul.domain.kv.sharing import HASH_BYTES, KnownKeys, ShareChanges, SharedRow
-from proconsul.federation.shared_keys.tree import KeyTree, bucket_of, size_of, split_hashes
+from proconsul.domain.federation.sync import HASH_BYTES, KnownRows, TreeChanges
+from proconsul.domain.kv.sharing import SharedRow
+from proconsul.federation.sync.tree import RowTree, bucket_of, size_of, split_hashes
 
 CHANGED_KEYS_MAX = 4096
 """The most changes that are remembered for one prefix."""
-RESPONSE_BYTES = 256 << 10
-"""A response ends with the row that exceeds this, so that it crosses a narrow link within a deadline."""
 
 
 class _Change(NamedTuple):
@@ -28,21 +27,21 @@ class _Change(NamedTuple):
 
 
 class ResponseCapacity:
-    """The bytes that may still be added to a response."""
+    """The bytes that may still be added to a response. It ends with the row that exceeds them."""
 
-    def __init__(self) -> None:
-        self.remaining_bytes = RESPONSE_BYTES
+    def __init__(self, limit_bytes: int) -> None:
+        self.remaining_bytes = limit_bytes
 
 
-class KeyHistory:
-    """The present keys of one prefix, and the changes that led to them."""
+class RowHistory:
+    """The present rows of one tree, and the changes that led to them."""
 
-    def __init__(self, tree: KeyTree) -> None:
+    def __init__(self, tree: RowTree[Any]) -> None:
         self.tree = tree
         self._changes: deque[_Change] = deque()
         self._changed_keys = 0
 
-    def advance(self, tree: KeyTree) -> None:
+    def advance(self, tree: RowTree[Any]) -> None:
         """Makes `tree` the present one."""
         if tree.digest != self.tree.digest:
             replaced: dict[str, bytes | None] = {}
@@ -56,7 +55,7 @@ class KeyHistory:
                 self._changed_keys -= len(self._changes.popleft().replaced)
         self.tree = tree
 
-    def changes_for(self, known: KnownKeys, capacity: ResponseCapacity) -> ShareChanges:
+    def changes_for(self, known: KnownRows, capacity: ResponseCapacity) -> TreeChanges:
         """Returns the rows and deletions that the caller lacks, as far as they fit. Raises `WireError`."""
         replaced = self._replaced_since(known.base)
         is_complete = replaced is not None
@@ -72,7 +71,7 @@ class KeyHistory:
             else:
                 rows.append(item)
                 capacity.remaining_bytes -= size_of(item)
-        return ShareChanges(
+        return TreeChanges(
             rows=rows or None,
             raw_surplus=raw_bytes(b"".join(surplus) or None),
             raw_digests=NIL if is_complete else raw_bytes(b"".join(self.tree.digests)),
@@ -90,7 +89,7 @@ class KeyHistory:
         return None
 
     def _missing(
-        self, replaced: dict[str, bytes | None], known: KnownKeys
+        self, replaced: dict[str, bytes | None], known: KnownRows
     ) -> Iterator[SharedRow | bytes]:
         """Yields rows to write, and the hashes of rows to delete. These reveal no name of a deleted key."""
         tree = self.tree
@@ -103,6 +102,7 @@ class KeyHistory:
             if now != before and bucket_of(key) not in named:
                 yield before if before and now is None else tree.shared_row(key)
         for number, theirs in named.items():
+            yield from theirs.difference(tree.buckets[number].values())
+        for number, theirs in named.items():
             ours = tree.buckets[number]
-            yield from theirs.difference(ours.values())
             yield from (tree.shared_row(key) for key in ours if ours[key] not in theirs)

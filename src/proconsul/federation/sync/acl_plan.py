@@ -1,0 +1,112 @@
+"""Decides how a site stores the primary's policies, roles and tokens.
+
+Only the deletion of a token may overtake other changes. While a state takes several responses, each of them
+also says which tokens exist at that moment. The site deletes the others before it continues, and leaves them
+out when it commits that state.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.builtin import CURRENT_RULES
+from proconsul.domain.base import bytes_of, encode
+from proconsul.domain.federation.sync import RowKind
+from proconsul.federation.sync.acl_rows import decode_acl, id_of, live_value
+from proconsul.federation.sync.plan import Command, Difference, Plan
+from proconsul.server.acl.machine_tokens import return_lost
+from proconsul.server.acl.replicated import (
+    ReplicatedKind,
+    ReplicatedPolicies,
+    ReplicatedRoles,
+    ReplicatedTokens,
+)
+from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
+from proconsul.server.context import ServerContext
+from proconsul.util.steps import Steps, batched
+
+_BUILT_IN = frozenset({t.TOKEN_ANONYMOUS_ID, *CURRENT_RULES})
+"""The state refuses to delete these rows."""
+
+
+class AclPlanner:
+    """The `UnitPlanner` for ACLs."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self._kinds: dict[RowKind, ReplicatedKind] = {
+            RowKind.POLICIES: ReplicatedPolicies(context),
+            RowKind.ROLES: ReplicatedRoles(context),
+            RowKind.TOKENS: ReplicatedTokens(context),
+        }
+        self._returned: set[str] = set()
+        """The tokens that the primary has just taken back. If it still lacks one, it is deleted here."""
+
+    async def prepare(self, difference: Difference, token: str) -> bool:
+        """Offers the primary the tokens of machines that it has lost (ADR 20)."""
+        received = difference.received.get(RowKind.TOKENS)
+        keys = (
+            key for key in difference.keys(RowKind.TOKENS) if received and key not in received.rows
+        )
+        lost = {key.removeprefix(RowKind.TOKENS.prefix) for key in keys}
+        new = lost - self._returned
+        is_taken = bool(new) and await return_lost(self._context, new.__contains__, token)
+        self._returned = lost if is_taken else set()
+        return not is_taken
+
+    def plan(self, difference: Difference) -> Steps[Plan]:
+        plan = Plan()
+        for kind, replicated in self._kinds.items():
+            gone = []
+            rows = []
+            for key in difference.keys(kind):
+                received = difference.received[kind].rows.get(key)
+                row = received and decode_acl(kind, received)
+                if row and not (kind is RowKind.TOKENS and self._has_ended(row, difference)):
+                    rows.append(row)
+                elif key in difference.local[kind].rows and not row:
+                    gone.append(key.removeprefix(kind.prefix))
+                yield
+            _delete(plan, replicated, gone + replicated.superseded(rows))
+            _write(plan, replicated, [*replicated.displaced(rows), *rows])
+        return plan
+
+    def plan_urgent(self, difference: Difference) -> Steps[Plan]:
+        ended = []
+        for key in difference.keys(RowKind.LIVE_TOKENS):
+            accessor = key.removeprefix(RowKind.LIVE_TOKENS.prefix)
+            row = difference.local[RowKind.TOKENS].rows.get(RowKind.TOKENS.prefix + accessor)
+            if row and self._has_ended(decode_acl(RowKind.TOKENS, row), difference):
+                ended.append(accessor)
+            yield
+        plan = Plan()
+        _delete(plan, self._kinds[RowKind.TOKENS], ended)
+        return plan
+
+    def problems(self, _plan: Plan, _log: logging.Logger) -> list[str]:
+        return []
+
+    def _has_ended(self, token: t.ACLToken, difference: Difference) -> bool:
+        """Returns True if the primary has deleted a token, perhaps after the state that is being received.
+
+        A valid token of a machine may only be lost. Deleting one revokes it in the membership record.
+        """
+        live = difference.received.get(RowKind.LIVE_TOKENS)
+        if live is None or self._context.membership.ledger.restorable(token.secret_id):
+            return False
+        row = live.rows.get(RowKind.LIVE_TOKENS.prefix + id_of(token))
+        return row is None or bytes_of(row.raw_value) != live_value(token)
+
+
+def _delete(plan: Plan, kind: ReplicatedKind, ids: list[str]) -> None:
+    deletable = [row_id for row_id in ids if row_id not in _BUILT_IN]
+    for some in batched(deletable, BATCH_DELETES_MAX):
+        plan.commands.append(Command(*kind.deletion(some), f"the deletion of ACL {kind.plural}"))
+    plan.deleted += deletable
+
+
+def _write(plan: Plan, kind: ReplicatedKind, rows: list[Any]) -> None:
+    for some in batches(rows, lambda row: len(encode(row))):
+        plan.commands.append(Command(*kind.upsert(some), f"ACL {kind.plural}"))

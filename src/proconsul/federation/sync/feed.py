@@ -1,0 +1,160 @@
+"""The primary's side of a transfer: it waits for a change, and sends one state in limited responses.
+
+A site that needs several responses names the state that it is receiving, and gets the rest of that state
+although the primary has moved on. Otherwise a link that is slower than the writes would never complete one.
+Trees share their unchanged parts, so keeping a state costs only as much as has changed since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
+from proconsul.federation.sync.history import ResponseCapacity, RowHistory
+from proconsul.federation.sync.tree import RowTree
+from proconsul.rpc.blocking import wait_s
+from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import with_meta
+
+PIN_S = 120.0
+"""How long the state in a site's last response is kept. That is the time for one response and one commit."""
+BURST_S_MAX = 1.0
+"""The longest time for which a response waits for the end of a burst of changes."""
+
+
+class OfferedTree(NamedTuple):
+    """One tree of a state."""
+
+    header: TreeChanges
+    """What a response says about it, apart from the rows."""
+    tree: RowTree[Any]
+    history: RowHistory
+    """It is at `tree` until the next change."""
+
+    def changes_for(self, known: KnownRows, capacity: ResponseCapacity) -> TreeChanges:
+        """Returns what a site lacks of the tree, as far as it fits. Raises `WireError`."""
+        if self.header.is_suspended:
+            return self.header
+        history = self.history if self.history.tree is self.tree else RowHistory(self.tree)
+        changes = history.changes_for(known, capacity)
+        return replace(changes, share=self.header.share, overwrites=self.header.overwrites)
+
+
+class Offer(Struct, frozen=True):
+    """What one site gets of one state of the primary."""
+
+    tag: str
+    """A digest of all that the site acts on."""
+    index: int
+    trees: Sequence[OfferedTree]
+    sequence: int = 0
+    """A later state has a higher number, also after a restore."""
+
+    def scope(self) -> list[object]:
+        """Returns a value that changes when the site gains or loses a tree."""
+        headers = (row.header for row in self.trees)
+        return [(row.share.prefix, row.share.id, row.overwrites) for row in headers]
+
+
+class Feed:
+    """Responds to the requests of all sites for one group of trees.
+
+    A response has about `response_bytes`. If a site finds changes waiting, its response waits until there
+    was none for `quiet_s`, so that it commits a burst of them together.
+    """
+
+    def __init__(self, context: ServerContext, response_bytes: int, quiet_s: float = 0.0) -> None:
+        self._context = context
+        self._response_bytes = response_bytes
+        self._quiet_s = quiet_s
+        self._changed = Signal()
+        self._changes = 0
+        self._sent: dict[str, tuple[Offer, asyncio.TimerHandle]] = {}
+
+    def last_sent(self, site: str) -> Offer | None:
+        """Returns the state in a site's last response, until its next request or for `PIN_S`."""
+        return self._sent[site][0] if site in self._sent else None
+
+    def wake(self) -> None:
+        """Lets the waiting requests look at their offers again."""
+        self._changes += 1
+        self._changed.fire()
+
+    def reset(self) -> None:
+        """Forgets all states, and lets the waiting requests find out whether this server still leads."""
+        for site in list(self._sent):
+            self._unpin(site)
+        self.wake()
+
+    async def respond(
+        self, site: str, request: ChangesRequest, present: Callable[[], Awaitable[Offer]]
+    ) -> Changes:
+        """Returns the response for a site. `present()` returns its offer of the present state.
+
+        Raises the errors of `present`, and `WireError`.
+        """
+        context = self._context
+        seen = self._changes
+        offer = await present()
+        sent = self._unpin(site)
+        if sent and sent.tag == request.target and sent.scope() == offer.scope():
+            offer = sent
+        elif request.min_query_index and offer.tag == request.tag:
+            offer = await self._next_offer(request, present, seen)
+        elif request.tag and offer.tag != request.tag and self._quiet_s:
+            offer = await self._after_burst(offer, present)
+        if offer.tag == request.tag:
+            return with_meta(context, Changes(tag=offer.tag), offer.index)
+        self._unpin(site)
+        self._sent[site] = offer, asyncio.get_running_loop().call_later(PIN_S, self._unpin, site)
+        shares = self.changes_of(offer.trees, request)
+        return with_meta(context, Changes(tag=offer.tag, shares=shares), offer.index)
+
+    def changes_of(
+        self, trees: Sequence[OfferedTree], request: ChangesRequest
+    ) -> list[TreeChanges]:
+        """Returns what the caller lacks of these trees, as far as it fits into one response."""
+        known = {row.prefix: row for row in request.known or ()}
+        capacity = ResponseCapacity(self._response_bytes)
+        return [
+            row.changes_for(known.get(row.header.share.prefix, KnownRows()), capacity)
+            for row in trees
+        ]
+
+    def _unpin(self, site: str) -> Offer | None:
+        if site not in self._sent:
+            return None
+        offer, timer = self._sent.pop(site)
+        timer.cancel()
+        return offer
+
+    async def _next_offer(
+        self, request: ChangesRequest, present: Callable[[], Awaitable[Offer]], seen: int
+    ) -> Offer:
+        """`seen` counts the calls of `wake` before the last offer. Another may come while one is computed."""
+        context = self._context
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + wait_s(request.max_query_time_ns, context.blocking_limits, context.rng)
+        while True:
+            if seen == self._changes:
+                await self._changed.wait(deadline - clock())
+            is_over = seen == self._changes or clock() >= deadline
+            seen = self._changes
+            offer = await present()
+            if offer.tag != request.tag or is_over:
+                return offer
+
+    async def _after_burst(self, offer: Offer, present: Callable[[], Awaitable[Offer]]) -> Offer:
+        for _ in range(round(BURST_S_MAX / self._quiet_s)):
+            await asyncio.sleep(self._quiet_s)
+            earlier = offer
+            offer = await present()
+            if offer.tag == earlier.tag:
+                break
+        return offer

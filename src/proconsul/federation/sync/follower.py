@@ -1,0 +1,98 @@
+"""Chooses how a site's leader replicates one unit: by its changes, or else by lists.
+
+Lists are for Consul, for older releases on either side, and for a replication token that may not read
+everything. A site uses them only after it has seen such an obstacle, because they do not arrive whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+
+from proconsul.domain.federation.sync import RowKind, UnitChangesRequest
+from proconsul.federation.sync.replica import ListsNeededError, UnitReplica, call_primary, obstacle
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.context import ServerContext
+from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Replicator
+from proconsul.util.errors import ProconsulError
+
+PROBE_S = 300.0
+"""How often a site asks a primary that has refused it. A new token or another server make it ask sooner."""
+RATE_LIMITS = RateLimits(rounds_per_s=15.0, rounds_burst=30)
+"""A round has three calls, and a branch may make 50 in a second."""
+
+
+class Follower:
+    """Replicates one unit. `lists` has a replicator for each of its kinds that reports show."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        name: str,
+        kinds: Sequence[RowKind],
+        lists: Mapping[str, Replicator],
+        new_replica: Callable[[], UnitReplica],
+    ) -> None:
+        self._context = context
+        self._name = name
+        self._kinds = kinds
+        self._lists = lists
+        self._new_replica = new_replica
+        self._log = logging.getLogger(f"proconsul.replication.{name}")
+
+    async def run(self) -> None:
+        """Replicates until it is cancelled."""
+        while True:
+            try:
+                await self._follow_changes()
+            except ListsNeededError as error:
+                self._log.info("comparing whole lists, because %s", error)
+            async with TaskScope(f"{self._name}-lists") as scope:
+                for kind, loop in self._lists.items():
+                    _ = scope.supervise(kind, loop.run)
+                await self._until_unobstructed()
+            self._log.info("asking the primary for changes in place of lists")
+
+    async def _follow_changes(self) -> None:
+        context = self._context
+        if problem := obstacle(context):
+            raise ListsNeededError(problem.reason)
+        # A change of this value ends a waiting request, and the next one finds the obstacle.
+        source = context.primary.source()._replace(capabilities=lambda: str(obstacle(context)))
+        replicator = Replicator(
+            name=self._name,
+            replica=self._new_replica(),
+            source=source,
+            metrics=context.metrics,
+            wall=time.time,
+            limits=RATE_LIMITS,
+            stands_for=list(self._lists.values()),
+        )
+        await replicator.run()
+
+    async def _until_unobstructed(self) -> None:
+        context = self._context
+        clock = asyncio.get_running_loop().time
+        token = context.primary.source().token
+        refused = token(), obstacle(context)
+        probe_at = clock() + PROBE_S
+        while True:
+            await asyncio.sleep(TOKEN_POLL_S)
+            conditions = token(), obstacle(context)
+            if conditions != refused or clock() >= probe_at:
+                refused = conditions
+                probe_at = clock() + PROBE_S
+                if not await self._is_refused(token()):
+                    return
+
+    async def _is_refused(self, token: str) -> bool:
+        """A primary that does not respond counts as willing, so that lists do not run when it returns."""
+        try:
+            await call_primary(self._context, self._kinds, UnitChangesRequest(token=token))
+        except ListsNeededError:
+            return True
+        except (ProconsulError, TimeoutError):
+            return False
+        return False

@@ -1,0 +1,333 @@
+"""The primary's side: it serves each site its view of entries, intentions and ACLs, and knows its position.
+
+All state is in the leader's memory, and follows from the store. Sites say what they have in each request, so
+nothing polls them. A primary that no site has asked does no work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.compat.releases import THIS_BUILD, announced_by
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import is_nil
+from proconsul.domain.errors import DomainError, NoLeaderError, PermissionDeniedError
+from proconsul.domain.federation.sync import (
+    HASH_BYTES,
+    Changes,
+    RowKind,
+    TreeChanges,
+    UnitChangesRequest,
+)
+from proconsul.domain.kv.sharing import KeysVersion, SharedPrefix
+from proconsul.federation.sync.acl_rows import ACL_TABLES, AclReader
+from proconsul.federation.sync.branch_rows import BranchRows
+from proconsul.federation.sync.config_rows import ConfigReader
+from proconsul.federation.sync.feed import Feed, Offer, OfferedTree
+from proconsul.federation.sync.history import RowHistory
+from proconsul.federation.sync.source import UnitReader, UnitSource, UnitState
+from proconsul.federation.sync.tree import empty_tree
+from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Call
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError
+from proconsul.state.sorted_rows import SortedRows
+from proconsul.util.refusal import Refusal
+
+RESPONSE_BYTES = 64 << 10
+"""The deletion of a token waits for up to three responses. Each takes half a second at 1 Mbit/s."""
+QUIET_S = 0.1
+"""Changes of entries and intentions that are closer together than this reach a site's proxies together."""
+
+CONFIG_KINDS = (RowKind.ENTRIES, RowKind.INTENTIONS, RowKind.DIRECTORIES)
+_MAY_READ: Mapping[RowKind, Callable[[Authorizer], bool]] = {
+    RowKind.ENTRIES: lambda acl: acl.acl_write() and acl.mesh_read() and acl.reads_all("service"),
+    RowKind.INTENTIONS: lambda acl: acl.reads_all("intention"),
+    RowKind.DIRECTORIES: lambda acl: acl.acl_write(),
+    RowKind.POLICIES: lambda acl: acl.acl_read(),
+    RowKind.ROLES: lambda acl: acl.acl_read(),
+    RowKind.TOKENS: lambda acl: acl.acl_write(),
+}
+"""What a full member's token needs. It gets all rows of a kind or none, so a missing row was deleted."""
+
+
+class Progress(Enum):
+    """What the primary knows about a change in one site."""
+
+    ARRIVED = auto()
+    """The site has committed its view of that state, or of a later one."""
+    BEHIND = auto()
+    """It lacks this change or an earlier one."""
+    INCOMPLETE = auto()
+    """It has committed that state, but could not store some row."""
+    NOT_COPIED = auto()
+    """It does not replicate this kind."""
+    UNREPORTED = auto()
+    """It has not told this leader what it has. It may use lists, or be away."""
+
+
+class _Site(NamedTuple):
+    name: str
+    incarnation: int
+    is_branch: bool
+
+
+class _Position(Struct):
+    """What a site has last reported."""
+
+    stored: dict[RowKind, str]
+    """The digest of each kind that it copies."""
+    is_incomplete: bool
+    sequence: int = 0
+    """The latest state of which it is known to have its view."""
+
+    def note(self, offer: Offer | None) -> None:
+        """Advances to the state of an offer, if the site has stored exactly that."""
+        if offer and [row.tree.digest for row in offer.trees] == list(self.stored.values()):
+            self.sequence = max(self.sequence, offer.sequence)
+
+
+class _Unit:
+    """The rows that arrive together, during one term of leadership."""
+
+    def __init__(self, context: ServerContext, reader: UnitReader, quiet_s: float) -> None:
+        self._context = context
+        self._source = UnitSource(context.store, reader)
+        self.feed = Feed(context, RESPONSE_BYTES, quiet_s)
+        self.positions: dict[_Site, _Position] = {}
+        self._views: dict[tuple[_Site | None, RowKind], RowHistory] = {}
+        """Full members share theirs, under None."""
+        self._sequence = 0
+        self._offering: defaultdict[_Site | None, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """A view is updated once, however many requests need it."""
+        self.is_requested = asyncio.Event()
+        self.has_ended = False
+
+    async def follow_store(self) -> None:
+        await self.is_requested.wait()
+        while True:
+            watch = self._source.watch()
+            await self.refresh()
+            await next_change((watch,))
+
+    async def follow_membership(self) -> None:
+        """The views of branches also depend on the record."""
+        membership = self._context.membership
+        await self.is_requested.wait()
+        while True:
+            record = membership.current
+            await self.refresh()
+            for site in [
+                site for site in self.positions if site != _site(self._context, site.name)
+            ]:
+                self.forget(site)
+            await membership.next_change(record)
+
+    def forget(self, site: _Site) -> None:
+        self.positions.pop(site, None)
+        self._offering.pop(site, None)
+        for kind in RowKind:
+            self.forget_view(site, kind)
+
+    def forget_view(self, site: _Site, kind: RowKind) -> None:
+        self._views.pop((site, kind), None)
+
+    async def refresh(self) -> UnitState:
+        """Returns the present rows. Raises `ProconsulError` unless this server may serve them."""
+        context = self._context
+        self.is_requested.set()
+        state = await self._source.refresh()
+        if not context.config.identity.is_primary:
+            raise DomainError(f"{context.datacenter} is not the primary")
+        if self.has_ended or not context.is_leader:
+            raise NoLeaderError
+        if state.sequence > self._sequence:
+            self._sequence = state.sequence
+            self.feed.wake()
+        return state
+
+    async def offer(self, site: _Site, kinds: Sequence[RowKind]) -> Offer:
+        """Returns a site's view of the present state, with one tree for each kind."""
+        async with self._offering[site if site.is_branch else None]:
+            state = await self.refresh()
+            trees = [await self._tree(site, kind, state) for kind in kinds]
+        digests = "".join(row.tree.digest for row in trees)
+        tag = sha256(digests.encode()).hexdigest()[: 2 * HASH_BYTES]
+        return Offer(tag, state.index, trees, state.sequence)
+
+    async def _tree(self, site: _Site, kind: RowKind, state: UnitState) -> OfferedTree:
+        key = (site if site.is_branch else None), kind
+        rows: Any = state.rows[kind]
+        no_rows: Any = SortedRows()
+        if site.is_branch:
+            rows = BranchRows(state.branch_rows[kind], site.name, site.incarnation)
+            no_rows = rows._replace(copies=no_rows)
+        if key not in self._views:
+            self._views[key] = RowHistory(empty_tree(no_rows))
+        history = self._views[key]
+        tree = history.tree
+        if tree.rows != rows:
+            tree = await run_steps(tree.updated(rows), internal=True)
+            history.advance(tree)
+        header = TreeChanges(SharedPrefix(kind.prefix, version=KeysVersion(digest=tree.digest)))
+        return OfferedTree(header, tree, history)
+
+
+async def _until_deposed(loop: Callable[[], Awaitable[None]]) -> None:
+    """A loop may notice the end of this leader's role before its routines are cancelled."""
+    with suppress(DomainError, NoLeaderError):
+        await loop()
+
+
+def _site(context: ServerContext, name: str) -> _Site:
+    roles = context.membership.roles
+    return _Site(name, roles.incarnation(name), name in roles.branches)
+
+
+class Mark(NamedTuple):
+    """A state of the primary, for `Publisher.progress`."""
+
+    kind: RowKind
+    unit: _Unit
+    sequence: int
+
+
+class Publisher:
+    """Serves `Replication.Changes` on the primary's leader."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context = context
+        self.progressed = Signal()
+        """Fires when a site reports its position, and when the term of this leader ends."""
+        self._config, self._acls = self._new_units()
+
+    def _new_units(self) -> tuple[_Unit, _Unit]:
+        context = self._context
+        return (
+            _Unit(context, ConfigReader(context, serves_branches=True), QUIET_S),
+            _Unit(context, AclReader(context, serves_branches=True), quiet_s=0.0),
+        )
+
+    def _unit_of(self, kind: RowKind) -> _Unit:
+        return self._config if kind in CONFIG_KINDS else self._acls
+
+    async def follow(self) -> None:
+        """Wakes the waiting sites after each change, until it is cancelled."""
+        try:
+            async with TaskScope("publisher") as scope:
+                for name, unit in (("config", self._config), ("acl", self._acls)):
+                    _ = scope.supervise(f"{name}-store", partial(_until_deposed, unit.follow_store))
+                    _ = scope.supervise(
+                        f"{name}-record", partial(_until_deposed, unit.follow_membership)
+                    )
+                await asyncio.Event().wait()
+        finally:
+            for unit in (self._config, self._acls):
+                unit.has_ended = True
+                unit.feed.reset()
+            self._config, self._acls = self._new_units()
+            self.progressed.fire()
+
+    async def changes(self, request: UnitChangesRequest, call: Call) -> Changes:
+        """`Replication.Changes`. A site that cannot get all rows of a kind is told to use lists."""
+        context = self._context
+        kinds = _kinds_of(request)
+        site = _site(context, call.branch or request.site)
+        if site.is_branch != bool(call.branch):
+            raise PermissionDeniedError(f"{site.name} is not known here in the role that it has")
+        if refusal := self._refusal(request, kinds, call):
+            return Changes(refusal=refusal.reason)
+        if not request.known:
+            return Changes()
+        await context.consistent_read()
+        unit = self._unit_of(kinds[0])
+        position = self._note_position(unit, site, request, kinds)
+
+        async def present() -> Offer:
+            offer = await unit.offer(site, kinds)
+            before = position.sequence
+            position.note(offer)
+            if position.sequence > before:
+                self.progressed.fire()
+            return offer
+
+        response = await unit.feed.respond(site.name, request, present)
+        shares = response.shares or []
+        is_long = request.target or not all(is_nil(row.raw_digests) for row in shares)
+        if RowKind.TOKENS in kinds and is_long:
+            live = await unit.offer(site, [RowKind.LIVE_TOKENS])
+            return replace(response, shares=unit.feed.changes_of(live.trees, request) + shares)
+        unit.forget_view(site, RowKind.LIVE_TOKENS)
+        return response
+
+    def _refusal(
+        self, request: UnitChangesRequest, kinds: Sequence[RowKind], call: Call
+    ) -> Refusal | None:
+        config = self._context.config
+        if THIS_BUILD.capabilities not in announced_by(request.capabilities):
+            return Refusal("the primary runs a newer release")
+        if kinds[0] in ACL_TABLES and not config.acl.enabled:
+            return Refusal("the primary has no ACLs")
+        if RowKind.INTENTIONS in kinds and not config.connect.enabled:
+            return Refusal("the primary has no mesh")
+        for kind in () if call.branch else kinds:
+            if not _MAY_READ[kind](call.authorizer):
+                return Refusal(f"the replication token may not read all {kind}")
+        return None
+
+    def _note_position(
+        self, unit: _Unit, site: _Site, request: UnitChangesRequest, kinds: Sequence[RowKind]
+    ) -> _Position:
+        digests = {row.prefix: row.stored for row in request.known or ()}
+        stored = {kind: digests.get(kind.prefix, "") for kind in kinds}
+        position = _Position(stored, request.is_incomplete)
+        earlier = unit.positions.get(site)
+        if earlier and earlier.stored == stored:
+            position.sequence = earlier.sequence
+        position.note(unit.feed.last_sent(site.name))  # Under constant writes, it is never current.
+        unit.positions[site] = position
+        self.progressed.fire()
+        return position
+
+    async def mark(self, kind: RowKind) -> Mark:
+        """Returns the present state of a kind. Raises `ProconsulError` except on the primary's leader."""
+        await self._context.consistent_read()
+        unit = self._unit_of(kind)
+        return Mark(kind, unit, (await unit.refresh()).sequence)
+
+    async def progress(self, site: str, mark: Mark) -> Progress:
+        """Returns whether a site has its view of a marked state. Raises `ProconsulError` in a later term."""
+        key = _site(self._context, site)
+        if mark.unit.has_ended:
+            raise NoLeaderError
+        if (position := mark.unit.positions.get(key)) is None:
+            return Progress.UNREPORTED
+        if mark.kind not in position.stored:
+            return Progress.NOT_COPIED
+        if position.sequence < mark.sequence:
+            position.note(await mark.unit.offer(key, list(position.stored)))
+        if position.sequence < mark.sequence:
+            return Progress.BEHIND
+        return Progress.INCOMPLETE if position.is_incomplete else Progress.ARRIVED
+
+
+def _kinds_of(request: UnitChangesRequest) -> list[RowKind]:
+    """Raises `RequestError` unless the request names kinds of one unit."""
+    named = set(request.kinds or ())
+    for unit in (CONFIG_KINDS, ACL_TABLES):
+        if named and named.issubset(unit):
+            return [kind for kind in unit if kind in named]
+    raise RequestError("Kinds must name either entries and intentions, or ACLs")

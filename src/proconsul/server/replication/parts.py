@@ -1,0 +1,32 @@
+"""Commits a replicated change that may be larger than one entry of the log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from proconsul.domain.kv.sharing import KeyCopyRequest
+from proconsul.domain.log.batch import BatchPart
+from proconsul.domain.log.messages import MessageType
+
+if TYPE_CHECKING:
+    from proconsul.server.context import ServerContext
+
+
+async def commit_parts(
+    context: ServerContext, type_: MessageType, parts: Sequence[KeyCopyRequest | BatchPart]
+) -> Any:
+    """Numbers and proposes the parts. Returns the command's result. Raises Raft's errors and `StateError`.
+
+    Commands with several parts wait for each other, because a first part ends any unfinished command.
+    """
+    operation = context.rng.getrandbits(63)
+    result = None
+    async with context.exclusively("command in parts") if len(parts) > 1 else nullcontext():
+        for sequence, part in enumerate(parts):
+            numbered = replace(part, operation=operation, sequence=sequence, count=len(parts))
+            result = await context.apply(type_, numbered)
+    return result
