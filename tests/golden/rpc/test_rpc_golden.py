@@ -46,6 +46,7 @@ ELSEWHERE = {
     "Branch.Intentions",
     "Branch.Generation",
     "KVS.SharedChanges",
+    "Replication.Changes",
     "Subscription.Change",
     "Subscription.Poll",
     "Status.DialBack",

@@ -154,7 +154,7 @@ async def test_a_forged_accessor_in_the_record_stops_nothing_and_selects_no_othe
     leader = await leader_with(WEB, forged)
     leader.call = mock.AsyncMock(side_effect=TimeoutError)
     await store_token(leader, "management")
-    assert not await return_lost(leader, [], "")
+    assert not await return_lost(leader, lambda _accessor: True, "")
     await service_settings.find_instances(leader, "api")
     assert leader.call.call_args.args[1].token == ""
     assert (await tokens.issue_tokens(leader, WEB))[DNS] != "management"

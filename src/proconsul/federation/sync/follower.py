@@ -12,7 +12,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from proconsul.domain.federation.sync import RowKind, UnitChangesRequest
-from proconsul.federation.sync.replica import ListsNeededError, UnitReplica, call_primary, obstacle
+from proconsul.federation.sync.replica import (
+    ListsNeededError,
+    UnitReplica,
+    call_primary,
+    obstacle,
+    require_no_obstacle,
+)
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Replicator
@@ -57,8 +63,7 @@ class Follower:
 
     async def _follow_changes(self) -> None:
         context = self._context
-        if problem := obstacle(context):
-            raise ListsNeededError(problem.reason)
+        require_no_obstacle(context)
         # A change of this value ends a waiting request, and the next one finds the obstacle.
         source = context.primary.source()._replace(capabilities=lambda: str(obstacle(context)))
         replicator = Replicator(

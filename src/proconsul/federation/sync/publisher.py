@@ -244,6 +244,8 @@ class Publisher:
     async def changes(self, request: UnitChangesRequest, call: Call) -> Changes:
         """`Replication.Changes`. A site that cannot get all rows of a kind is told to use lists."""
         context = self._context
+        if request.require_consistent:
+            await context.consistent_read()
         kinds = _kinds_of(request)
         site = _site(context, call.branch or request.site)
         if site.is_branch != bool(call.branch):
@@ -252,7 +254,6 @@ class Publisher:
             return Changes(refusal=refusal.reason)
         if not request.known:
             return Changes()
-        await context.consistent_read()
         unit = self._unit_of(kinds[0])
         position = self._note_position(unit, site, request, kinds)
 

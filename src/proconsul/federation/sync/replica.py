@@ -48,18 +48,24 @@ class ListsNeededError(Exception):
 
 def obstacle(context: ServerContext) -> Refusal | None:
     """Returns the known server, here or in the primary, because of which this site has to use lists."""
-    ours = context.raft_servers().refusal(THIS_BUILD.capabilities, "cannot commit them whole")
-    return ours or context.replicas.primary().refusal(
-        Capability.SYNCHRONISATION, "sends only lists"
-    )
+    if context.raft_servers().capabilities != THIS_BUILD.capabilities:
+        return Refusal("a server here runs Consul or an older release, or is not known")
+    if not context.replicas.primary().has(Capability.SYNCHRONISATION):
+        return Refusal("a server of the primary runs Consul or an older release")
+    return None
+
+
+def require_no_obstacle(context: ServerContext) -> None:
+    """Raises `ListsNeededError` if there is an `obstacle`."""
+    if problem := obstacle(context):
+        raise ListsNeededError(problem.reason)
 
 
 async def call_primary(
     context: ServerContext, kinds: Sequence[RowKind], request: UnitChangesRequest
 ) -> Changes:
     """Completes and sends a request. Raises `ListsNeededError`, `ProconsulError` or `TimeoutError`."""
-    if problem := obstacle(context):
-        raise ListsNeededError(problem.reason)
+    require_no_obstacle(context)
     request = replace(
         request,
         site=context.datacenter,
@@ -169,6 +175,7 @@ class UnitReplica:
             await (
                 self._context.barrier()
             )  # A round that has failed may have left a command in the log.
+        require_no_obstacle(self._context)
         await self._commit_plan(await self._urgent_plan(), progress)
         if not self._transfer.is_complete(rows):
             self._unfinished = rows

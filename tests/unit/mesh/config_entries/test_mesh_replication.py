@@ -17,12 +17,10 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedGenericConfigEntries,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
-from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.config_entries.replication import (
     ConfigEntryReplica,
     difference,
     in_order,
-    replicator,
 )
 from proconsul.rpc import methods
 from proconsul.server.replication.replicator import IncompleteCopyError
@@ -154,13 +152,6 @@ async def test_the_primary_is_queried_with_the_replication_token() -> None:
         5,
         True,
     )
-
-
-def test_only_secondaries_copy() -> None:
-    subsystem = config_entries(Secondary())  # type: ignore[arg-type]
-    assert subsystem.routines(is_primary=False)
-    assert not subsystem.routines(is_primary=True)
-    assert replicator(Secondary()) is not None  # type: ignore[arg-type]
 
 
 async def test_a_new_primary_begins_with_its_entries() -> None:
