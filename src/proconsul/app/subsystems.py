@@ -78,15 +78,15 @@ def subsystems(
     return [
         _promotion(consensus, cluster, federation, replicators),
         *core,
-        removal(context, network.gossip, federation.role_exchange),
-        confinement(context, network.gossip, federation.membership_exchange),
+        removal(context, network.gossip, federation.role_exchange, federation.sites),
+        confinement(context, network.gossip, federation.spreader),
         relays(context, network.gossip),
         machines(
             context,
             raft=consensus.raft,
             network=network,
             resolver=cluster.acl,
-            exchange=federation.membership_exchange,
+            spreader=federation.spreader,
         ),
         _history(context, cluster, federation, peers, relay),
         peers.reporter.subsystem(),

@@ -97,6 +97,7 @@ ELSEWHERE = {
     "Machines.Contacts",
     "Machines.Revoke",
     "Machines.Withdraw",
+    "Federation.Arrival",
     "Federation.Confine",
     "Federation.Obstacles",
     "Federation.Relays",

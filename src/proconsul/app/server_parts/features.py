@@ -16,11 +16,13 @@ from proconsul.federation.membership.condition import ConditionObserver
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.recovery import SnapshotRecovery
 from proconsul.federation.membership.restore import amendment
+from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.reporter import StatusReporter
 from proconsul.federation.transport.links import LinkMonitor
+from proconsul.federation.transport.sites import SiteRoster
 from proconsul.peering.restore import peering_amendment
 from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.streams import PeeringStreams
@@ -59,6 +61,12 @@ class FederationParts:
         )
         self.detoured = tunnel.locator.detoured if tunnel else ()
         self.links = LinkMonitor(context, cluster.network.pings, cluster.routes, self.detoured)
+        self.sites = SiteRoster(
+            context, consensus.router, self.links, self.membership_exchange.has_called_since
+        )
+        self.spreader = RecordSpreader(
+            context, consensus.router, self.membership_exchange, self.sites
+        )
         self.recorder = Recorder(context, cluster.network, cluster.routes, self.links)
         if tunnel:
             tunnel.on_retire = self.membership_exchange.renew

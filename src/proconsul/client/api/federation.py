@@ -252,6 +252,30 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def arrival(
+        self, *, kind: str, wait: str | None = None, all: bool = False
+    ) -> ApiCall[models.ArrivalReport]:
+        """Reports which datacenters have the primary's present state of one kind of data.
+
+        Send it after a write to learn where that change is. `Sites` counts all datacenters, and
+        `Pending` lists those whose servers have not confirmed it. An `Unknown` one may have it
+        nevertheless, and waiting does not help for a `Final` one. If `History` differs between two
+        responses, the primary was changed or recovered, and may have lost the write.
+
+        Args:
+            kind: One of `config-entries`, `intentions`, `acl-policies`, `acl-roles`, `acl-tokens`,
+                `membership`
+            wait: The longest wait, such as `30s`. The default is none
+            all: Also waits for datacenters that are known to be away
+        """
+        return ApiCall(
+            "GET",
+            "/v1/operator/federation/arrival",
+            query={"kind": kind, "wait": wait or None, "all": all or None},
+            returns="ArrivalReport",
+        )
+
+    @operation
     def plan_confinement(
         self, secondary: str, *, keep_connections: bool = False
     ) -> ApiCall[models.Confinement]:

@@ -38,6 +38,7 @@ _MODULES = {
     "AgentServiceHealth": "agent",
     "AgentTokenUpdate": "agent",
     "AgentVersion": "agent",
+    "ArrivalReport": "federation",
     "AutopilotConfig": "operator",
     "AutopilotHealth": "operator",
     "AutopilotOverview": "operator",
@@ -237,6 +238,7 @@ _MODULES = {
     "Peering": "peering",
     "PeeringMeshConfig": "config",
     "PeeringReport": "federation",
+    "PendingSite": "federation",
     "Place": "federation",
     "PolicyTemplateInfo": "acl",
     "Prediction": "federation",
@@ -409,6 +411,7 @@ __all__ = [
     "AgentServiceHealth",
     "AgentTokenUpdate",
     "AgentVersion",
+    "ArrivalReport",
     "AutopilotConfig",
     "AutopilotHealth",
     "AutopilotOverview",
@@ -608,6 +611,7 @@ __all__ = [
     "Peering",
     "PeeringMeshConfig",
     "PeeringReport",
+    "PendingSite",
     "Place",
     "PolicyTemplateInfo",
     "Prediction",
@@ -944,6 +948,7 @@ if TYPE_CHECKING:
     )
     from proconsul.client.models.event import CustomEvent
     from proconsul.client.models.federation import (
+        ArrivalReport,
         AutopilotRow,
         CallsReport,
         CallTarget,
@@ -992,6 +997,7 @@ if TYPE_CHECKING:
         Peer,
         PeeringReport,
         PeerRow,
+        PendingSite,
         Place,
         Prediction,
         PrimaryStatus,

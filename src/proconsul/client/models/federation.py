@@ -11,6 +11,14 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
+class ArrivalReport(Model):
+    """An object of `federation.arrival` and other operations."""
+
+    sites: int = json_field("Sites")
+    pending: list[models.PendingSite] = json_field("Pending")
+    history: str = json_field("History")
+
+
 class AutopilotRow(Model):
     """An object of `federation.servers`."""
 
@@ -101,6 +109,7 @@ class Confinement(Model):
     unconfirmed: list[str] = json_field("Unconfirmed")
     exposures: list[models.Exposure] = json_field("Exposures")
     warnings: list[str] = json_field("Warnings")
+    arrival: models.ArrivalReport | None = json_field("Arrival")
 
 
 class Contact(Model):
@@ -662,6 +671,16 @@ class PeeringReport(Model):
     problems: list[models.Finding] = json_field("Problems")
 
 
+class PendingSite(Model):
+    """An object of `federation.arrival` and other operations."""
+
+    datacenter: str = json_field("Datacenter")
+    reason: str = json_field("Reason")
+    unknown: bool = json_field("Unknown")
+    stalled: bool = json_field("Stalled")
+    final: bool = json_field("Final")
+
+
 class Place(Model):
     """An object of `federation.what_if`."""
 
@@ -856,6 +875,7 @@ class RemovalReport(Model):
     exposures: list[models.Exposure] = json_field("Exposures")
     cut_off: list[str] = json_field("CutOff")
     connections: str = json_field("Connections")
+    arrival: models.ArrivalReport | None = json_field("Arrival")
     references: list[models.Reference] = json_field("References")
     gaps: list[models.Finding] = json_field("Gaps")
 

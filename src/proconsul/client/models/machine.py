@@ -74,6 +74,7 @@ class RevocationReport(Model):
     exposures: list[models.Exposure] = json_field("Exposures")
     connections: str = json_field("Connections")
     offline: list[str] = json_field("Offline")
+    arrival: models.ArrivalReport | None = json_field("Arrival")
 
 
 class ServiceSettings(Model):

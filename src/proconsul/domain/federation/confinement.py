@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.options import WriteRequest
 
@@ -30,6 +31,8 @@ class Confinement(GoStruct, frozen=True):
     exposures: tuple[Exposure, ...] = ()
     warnings: tuple[str, ...] = ()
     """Sentences about the config entries that no longer apply there."""
+    arrival: ArrivalReport | None = None
+    """Which datacenters have the change. None for a dry run."""
 
 
 class Obstacles(GoStruct, frozen=True):

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import REPLACED, RETIRED, ListedMachine, Revoked
 from proconsul.domain.federation.removal import Exposure
@@ -110,6 +111,8 @@ class RevocationReport(GoStruct, frozen=True):
     """A sentence that says which open connections of the mesh are closed."""
     offline: tuple[str, ...] = ()
     """The often offline datacenters that have not confirmed. The machine's own is in `unconfirmed`."""
+    arrival: ArrivalReport | None = None
+    """Which datacenters have the change. None for a dry run."""
 
 
 def enrolments(record: Membership) -> list[list[ListedMachine]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.options import WriteRequest
 
 
@@ -41,3 +42,5 @@ class Removal(GoStruct, frozen=True):
     """The spokes that lose their last relay."""
     connections: str = ""
     """A sentence that says which open connections of the mesh are closed."""
+    arrival: ArrivalReport | None = None
+    """Which datacenters have the change. None for a dry run."""

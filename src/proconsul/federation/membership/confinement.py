@@ -17,7 +17,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import tokens
 from proconsul.enrolment.admission import with_relayed_branch
-from proconsul.federation.membership.exchange import MembershipExchange
+from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.primary.removal.exposures import confinement_exposures, listed_by
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -62,11 +62,11 @@ def check_target(record: Membership, primary: str, target: str) -> Refusal | Non
 
 class _Confinements:
     def __init__(
-        self, context: ServerContext, gossip: ServerGossip, exchange: MembershipExchange
+        self, context: ServerContext, gossip: ServerGossip, spreader: RecordSpreader
     ) -> None:
         self._context = context
         self._gossip = gossip
-        self._exchange = exchange
+        self._spreader = spreader
 
     async def obstacles(self, _request: DCSpecificRequest, call: Call) -> Obstacles:
         call.authorizer.require("operator:read")
@@ -120,11 +120,12 @@ class _Confinements:
             )
             log.warning("an operator confined the datacenter %s", target)
         await tokens.reconcile(context)
-        errors = await self._exchange.spread()
+        arrival = await self._spreader.spread()
         return replace(
             plan,
             starts_rotation=plan.starts_rotation and await self._rotate(request.token),
-            unconfirmed=tuple(name for name, error in errors.items() if error),
+            unconfirmed=tuple(site.datacenter for site in arrival.pending),
+            arrival=arrival,
         )
 
     async def _rotate(self, token: str) -> bool:
@@ -141,10 +142,10 @@ class _Confinements:
 
 
 def confinement(
-    context: ServerContext, gossip: ServerGossip, exchange: MembershipExchange
+    context: ServerContext, gossip: ServerGossip, spreader: RecordSpreader
 ) -> Subsystem:
     """Returns the subsystem."""
-    handlers = _Confinements(context, gossip, exchange)
+    handlers = _Confinements(context, gossip, spreader)
     return Subsystem(
         [
             Endpoint(methods.FEDERATION_CONFINE, Cost.WRITE, handlers.confine),

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -130,21 +130,25 @@ class MembershipExchange:
                 )
             await asyncio.Future()
 
-    async def spread(self) -> dict[str, Refusal | None]:
+    async def spread(
+        self, away: Container[str] = (), timeout_s: float | None = None
+    ) -> dict[str, Refusal | None]:
         """Calls all other datacenters now. Returns the failure of each, or None if it has our rows.
 
-        It uses new connections, since an open one may be dead. It skips a site that is known to be offline.
+        It uses new connections, since an open one may be dead. It skips a site whose link is failing,
+        if that site is often offline or `away`.
         """
 
         async def attempt(to: Destination) -> tuple[str, Refusal | None]:
             name = to.datacenter
             link = self._remote_links.get(name)
-            if link and link.is_failing and self._may_be_offline(name):
+            if link and link.is_failing and (name in away or self._may_be_offline(name)):
                 link.retry()
                 return name, Refusal(link.error)
+            is_branch = self._membership.roles.is_branch(name)
             try:
                 async with asyncio.timeout(
-                    GREETING_S if self._membership.roles.is_branch(name) else None
+                    min(timeout_s or GREETING_S, GREETING_S) if is_branch else timeout_s
                 ):
                     await self.exchange_with(to)
             except (ExchangeError, TimeoutError) as error:

@@ -12,7 +12,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.machines import GATEWAY
@@ -24,9 +23,9 @@ from proconsul.enrolment import issuer, tokens
 from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.federation.membership import withdrawal
 from proconsul.federation.membership.contacts import list_contacts
-from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.pruning import prune_forever
 from proconsul.federation.membership.retirement import retire_forever
+from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.primary.removal.connections import revocation_effect
 from proconsul.federation.primary.removal.exposures import machine_exposures
 from proconsul.federation.states.recorded import recorded_state
@@ -53,13 +52,13 @@ class _Machines:
         raft: RaftNode,
         network: ServerNetwork,
         resolver: TokenResolver,
-        exchange: MembershipExchange,
+        spreader: RecordSpreader,
     ) -> None:
         self._context = context
         self._membership = context.membership
-        self._router = network.router
+        self._sites = spreader.sites
         self._resolver = resolver
-        self._exchange = exchange
+        self._spreader = spreader
         self._withdraw = partial(withdrawal.withdraw, context, raft, network)
         self._revoking = asyncio.Lock()
         """Two concurrent revocations might otherwise take the last two servers or gateways."""
@@ -97,15 +96,16 @@ class _Machines:
             invitations = [] if request.keep_invitation else sorted(used)
             if not request.dry_run:
                 await self._commit(rows, invitations, cuts=not request.keep_connections)
-        errors = {} if request.dry_run else await self._spread()
-        failed = {name: error.reason for name, error in errors.items() if error}
+        failures = {} if request.dry_run else await self._spreader.failures()
+        failed = {name: failure.reason for name, failure in failures.items() if failure}
         offline = self._membership.roles.often_offline.intersection(failed) - {target}
         return m.RevocationReport(
             machine=m.summarize(self._membership.current, rows),
             closed_invitation=", ".join(invitations),
-            confirmed=tuple(name for name, error in errors.items() if not error),
+            confirmed=tuple(name for name, failure in failures.items() if not failure),
             unconfirmed={name: reason for name, reason in failed.items() if name not in offline},
             offline=tuple(sorted(offline)),
+            arrival=None if request.dry_run else self._sites.report_calls(failures),
             exposures=tuple(machine_exposures(self._context, rows[0])),
             connections=revocation_effect(
                 self._context, rows[0], cuts=not request.keep_connections
@@ -227,28 +227,16 @@ class _Machines:
                 rows[0].node,
             )
 
-    async def _spread(self) -> dict[str, Refusal | None]:
-        """Returns for each datacenter why it does not enforce the record yet, or None if it does."""
-        errors = {self._context.datacenter: None, **await self._exchange.spread()}
-        listed = {machine.datacenter for machine in self._membership.current.members()}
-        # Other branches hear of a branch's revocation from the full members.
-        unasked = self._membership.roles.branches if self._context.is_branch else ()
-        for name in listed.union(self._router.datacenters()).difference(unasked):
-            if not all(row.has(Capability.MEMBERSHIP) for row in self._router.servers(name)):
-                errors[name] = Refusal("some of its servers have to be upgraded")
-            errors.setdefault(name, Refusal("none of its servers is known"))
-        return dict(sorted(errors.items()))
-
 
 def machines(
     context: ServerContext,
     raft: RaftNode,
     network: ServerNetwork,
     resolver: TokenResolver,
-    exchange: MembershipExchange,
+    spreader: RecordSpreader,
 ) -> Subsystem:
     """Returns the subsystem."""
-    handlers = _Machines(context, raft=raft, network=network, resolver=resolver, exchange=exchange)
+    handlers = _Machines(context, raft=raft, network=network, resolver=resolver, spreader=spreader)
     routines = {"revoked-nodes": partial(withdrawal.deregister_forever, context)}
     if context.config.agent_ca.enabled:
         routines["record-pruning"] = partial(prune_forever, context)

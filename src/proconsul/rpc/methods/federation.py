@@ -11,6 +11,7 @@ from proconsul.domain.diagnosis import site_report as sr
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
+from proconsul.domain.federation.arrival import ArrivalReport, ArrivalRequest
 from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.removal import Removal, RemovalRequest
 from proconsul.domain.federation.sync import Changes, UnitChangesRequest
@@ -71,6 +72,9 @@ FEDERATION_RELAYS = write("Federation.Relays", RelaysRequest, RelaysResponse, Ro
     owner=Owner.PRIMARY)
 FEDERATION_CONFINE = write("Federation.Confine", ConfineRequest, Confinement, Routing.PRIMARY,
     owner=Owner.PRIMARY)
+# Its endpoint routes it to the primary, or keeps it in a branch.
+FEDERATION_ARRIVAL = Method("Federation.Arrival", ArrivalRequest, ArrivalReport,
+    capability=Capability.SYNCHRONISATION, is_synchronous=False)
 FEDERATION_OBSTACLES = Method("Federation.Obstacles", o.DCSpecificRequest, Obstacles)
 FEDERATION_CATCH_UP = write("Federation.CatchUp", p.PromoteRequest, int, owner=Owner.DATACENTER,
     is_protected=False)

@@ -21,6 +21,8 @@ from proconsul.domain.federation.membership_rows import Datacenter, Revocation, 
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.membership import machines, withdrawal
+from proconsul.federation.membership.spread import RecordSpreader
+from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
@@ -58,12 +60,14 @@ class Revoker:
         network.connections.ping = mock.AsyncMock(side_effect=lambda name, _: name in responding)
         self.resolver = mock.AsyncMock()
         self.exchange = mock.AsyncMock(**{"spread.return_value": {}})
+        links: Any = SimpleNamespace(works={}, last_seen={})
+        sites = SiteRoster(leader, network.router, links, lambda *_: False)
         subsystem = machines.machines(
             leader,
             raft=leader.raft,
             network=network,
             resolver=self.resolver,
-            exchange=self.exchange,
+            spreader=RecordSpreader(leader, network.router, self.exchange, sites),
         )
         self._handler: Any = EndpointTable(subsystem.endpoints)[methods.MACHINES_REVOKE].handler
 

@@ -14,6 +14,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.invitations import OPEN
 from proconsul.domain.enrolment.syntax import is_datacenter
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
 from proconsul.domain.federation.recovery import RECOVERY
@@ -31,9 +32,11 @@ from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 if TYPE_CHECKING:
     from proconsul.federation.primary.exchange import RoleExchange
+    from proconsul.federation.transport.sites import SiteRoster
     from proconsul.server.context import ServerContext
     from proconsul.server.gossip import ServerGossip
 
@@ -44,11 +47,16 @@ NAMES_MAX = 10
 
 class _Removals:
     def __init__(
-        self, context: ServerContext, gossip: ServerGossip, exchange: RoleExchange
+        self,
+        context: ServerContext,
+        gossip: ServerGossip,
+        exchange: RoleExchange,
+        sites: SiteRoster,
     ) -> None:
         self._context = context
         self._gossip = gossip
         self._exchange = exchange
+        self._sites = sites
 
     async def remove(self, request: RemovalRequest, call: Call) -> Removal:
         context = self._context
@@ -73,7 +81,19 @@ class _Removals:
         confirmed = (
             name for name, got in responses.items() if (target in got.roles.removed) != request.undo
         )
-        return replace(plan, unconfirmed=self._all_except(target, confirmed))
+        unconfirmed = self._all_except(target, confirmed)
+        return replace(plan, unconfirmed=unconfirmed, arrival=self._arrival(target, unconfirmed))
+
+    def _arrival(self, target: str, unconfirmed: tuple[str, ...]) -> ArrivalReport:
+        """A datacenter has the change once all its servers have confirmed it."""
+        servers = self._servers()
+        failures: dict[str, Refusal | None] = dict.fromkeys(self._datacenters() - {target})
+        for name in unconfirmed:
+            if server := servers.get(name):
+                failures[server.datacenter] = Refusal(f"{server.node} has not confirmed")
+            else:
+                failures[name] = Refusal("none of its servers is known")
+        return self._sites.report_calls(failures)
 
     async def _plan(self, request: RemovalRequest) -> Removal:
         context = self._context
@@ -230,9 +250,11 @@ def _listed(names: Iterable[str]) -> str:
     return ", ".join(sorted(names)[:NAMES_MAX]) or "none"
 
 
-def removal(context: ServerContext, gossip: ServerGossip, exchange: RoleExchange) -> Subsystem:
+def removal(
+    context: ServerContext, gossip: ServerGossip, exchange: RoleExchange, sites: SiteRoster
+) -> Subsystem:
     """Returns the subsystem. The server itself runs `keep_out`, which needs its port."""
-    remove = _Removals(context, gossip, exchange).remove
+    remove = _Removals(context, gossip, exchange, sites).remove
     return Subsystem(
         [Endpoint(methods.FEDERATION_REMOVE, Cost.WRITE, remove)],
         leader_routines={"removal": partial(purge_forever, context)},

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
+from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.federation.confinement import Confinement
 from proconsul.domain.federation.promotion import PrimaryStatus, PromotionPlan
-from proconsul.interfaces.http import confinement, federation, invitations, promotion, relays
+from proconsul.interfaces.http import (
+    arrival,
+    confinement,
+    federation,
+    invitations,
+    promotion,
+    relays,
+)
 from proconsul.interfaces.http.operation import (
     NOT_FOUND,
+    NOT_IMPLEMENTED,
     PRESENCE,
     REFUSED,
     ApiOperation,
@@ -188,6 +197,33 @@ OPERATIONS = (
         returns=RelayTopology,
         statuses=[REFUSED],
         example_body='{"Relays": []}',
+    ),
+    ApiOperation(
+        id="federation.arrival",
+        route="GET /v1/operator/federation/arrival",
+        handler=arrival.report,
+        cost=Cost.POINT,
+        description=(
+            "Reports which datacenters have the primary's present state of one kind of data. Send it "
+            "after a write to learn [where that change is](../how-to/federation.md#see-where-a-change-is). "
+            "`Sites` counts all datacenters, and `Pending` lists those whose servers have not confirmed it. "
+            "An `Unknown` one may have it nevertheless, and waiting does not help for a `Final` one. If "
+            "`History` differs between two responses, the primary was changed or recovered, and may have "
+            "lost the write."
+        ),
+        needs=[],
+        acl_note=(
+            "The names and reasons in `Pending` need `operator:read`. The kind `membership` needs "
+            "`acl:write`, and is the only one that a branch serves."
+        ),
+        parameters=[
+            QueryParameter("kind", str, f"One of `{'`, `'.join(arrival.KINDS)}`", is_required=True),
+            QueryParameter("wait", str, "The longest wait, such as `30s`. The default is none"),
+            QueryParameter("all", PRESENCE, "Also waits for datacenters that are known to be away"),
+        ],
+        returns=ArrivalReport,
+        statuses=[NOT_IMPLEMENTED],
+        example_query="kind=intentions",
     ),
     ApiOperation(
         id="federation.plan_confinement",

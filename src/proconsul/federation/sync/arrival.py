@@ -1,0 +1,121 @@
+"""`Federation.Arrival`: waits until the other datacenters have the present state of a kind of data.
+
+A command calls it after its write. It does not follow single writes: a datacenter that has the present state
+has every earlier write, too. It says nothing about agents or proxies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.federation.arrival import (
+    MEMBERSHIP,
+    ArrivalReport,
+    ArrivalRequest,
+    PendingSite,
+)
+from proconsul.domain.federation.sync import RowKind
+from proconsul.federation.sync.publisher import Progress, Publisher
+from proconsul.federation.transport.sites import SiteRoster
+from proconsul.rpc.table import Call
+from proconsul.server.context import ServerContext
+
+RECHECK_S = 1.0
+"""No signal says that a datacenter has gone silent, or that this server has stopped leading."""
+
+SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
+"""Sends the membership record within a time limit in seconds."""
+
+
+class Arrivals:
+    """The handler. It runs on the primary's leader, or on that of a branch for a caller there."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        router: Router,
+        sites: SiteRoster,
+        publisher: Publisher,
+        spread_record: SpreadRecord,
+    ) -> None:
+        self._context = context
+        self._router = router
+        self._sites = sites
+        self._publisher = publisher
+        self._spread_record = spread_record
+
+    async def report(self, request: ArrivalRequest, call: Call) -> ArrivalReport:
+        """Any token gets the numbers. The names would tell a thief where a deleted token still works."""
+        wait_s = request.max_query_time_ns / 1e9 if request.min_query_index else 0.0
+        wait_s = min(wait_s, self._context.blocking_limits.max_s)
+        if request.kind == MEMBERSHIP:
+            call.authorizer.require("acl:write")  # It connects to every datacenter.
+            await self._context.consistent_read()
+            report = await self._spread_record(wait_s)
+        else:
+            report = await self._follow(self._kind(request), wait_s, awaits_all=request.awaits_all)
+        if call.authorizer.operator_read():
+            return report
+        hidden = (replace(site, datacenter="", reason="") for site in report.pending)
+        return replace(report, pending=tuple(hidden))
+
+    def _kind(self, request: ArrivalRequest) -> RowKind:
+        context = self._context
+        if context.is_branch:
+            raise PermissionDeniedError(
+                f"{context.datacenter} is a branch, and does not learn what other datacenters have"
+            )
+        try:
+            return RowKind(request.kind)
+        except ValueError:
+            raise DomainError(f"unknown kind {request.kind[:64]!r}") from None
+
+    async def _follow(self, kind: RowKind, wait_s: float, *, awaits_all: bool) -> ArrivalReport:
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + wait_s
+        if not (others := self._sites.others()):
+            return self._sites.report(0, ())
+        mark = await self._publisher.mark(kind)
+        lacking = list(others)
+        while True:
+            pending = []
+            for name in lacking:
+                progress = await self._publisher.progress(name, mark)
+                if progress is not Progress.ARRIVED:
+                    pending.append(self._describe(name, progress, kind))
+            is_awaited = any(
+                not site.final and (awaits_all or not site.stalled) for site in pending
+            )
+            if not is_awaited or clock() >= deadline:
+                return self._sites.report(len(others), pending)
+            lacking = [site.datacenter for site in pending]
+            await self._publisher.progressed.wait(min(RECHECK_S, deadline - clock()))
+
+    def _describe(self, name: str, progress: Progress, kind: RowKind) -> PendingSite:
+        if progress is Progress.NOT_COPIED:
+            return PendingSite(name, f"does not replicate {kind}", unknown=True, final=True)
+        if progress is Progress.INCOMPLETE:
+            return PendingSite(name, "cannot store all of it", stalled=True)
+        if progress is Progress.UNREPORTED and (program := self._older_program(name)):
+            return PendingSite(name, f"runs {program}", unknown=True, final=True)
+        if absence := self._sites.absence(name):
+            return PendingSite(name, absence, stalled=True)
+        if progress is Progress.UNREPORTED:
+            return PendingSite(name, "has not reported", unknown=True)
+        return PendingSite(name)
+
+    def _older_program(self, name: str) -> str | None:
+        """Returns what a datacenter runs if none of its servers can report. A branch's release is unknown."""
+        servers = self._router.servers(name)
+        if not servers or any(
+            server.is_listed or server.has(Capability.SYNCHRONISATION) for server in servers
+        ):
+            return None
+        return "an older release" if any(server.is_proconsul for server in servers) else "Consul"
