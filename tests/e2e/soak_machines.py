@@ -52,7 +52,7 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
         t1.types(new_token, SLOW_S)
         until_seen(s1, *WHOLE)
 
-        assert "Confirmed by dc1, dc2." in s1.types(revoke)
+        assert "Arrived in 2 of 2 sites." in s1.types(revoke)
         assert re.search(r"dc2 +web7 +client +revoked", t1.types(list_all))
         assert web7.tries("proconsul catalog nodes", SLOW_S)[1] != 0
         assert "web7" not in t1.types("proconsul catalog nodes; proconsul members")

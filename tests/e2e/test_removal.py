@@ -85,7 +85,7 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
 
         world.envoy(world.gateways("dc2")[0]).kill()
         print(report := run(world, "remove", "dc3"))
-        assert "NOT CONFIRMED by dc2-s1.dc2" in report
+        assert "Not yet: dc2 (" in report
         settles(lambda: has_forgotten_dc3(world, "dc1"))
         goes.is_refused("in-dc1")
         assert "-keep-connections" in report

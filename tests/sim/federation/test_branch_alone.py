@@ -156,7 +156,7 @@ def test_the_local_administrator_works_without_the_centre(federation: Federation
         assert "dc1" in output
         assert federation.now - began < 1
 
-    assert "NOT CONFIRMED by dc1" in t1.try_run("machines revoke c2", token=local).output
+    assert "Not yet: dc1" in t1.try_run("machines revoke c2", token=local).output
     assert not any(accepts(t1, secret) for secret in (first, scanner.token, *secrets_of(c2)))
     federation.machines.pop("c2").power_off()
     join_locally(t1, "t2", "server")

@@ -134,7 +134,7 @@ def test_a_confined_datacenter_keeps_its_secrets_and_its_local_calls(
     c2.spawn(keep_calling())
     if is_cut_off:
         federation.cut_link("dc1", "dc2")
-    assert ("NOT CONFIRMED by dc2" in federation.confine("dc2")) == is_cut_off
+    assert ("Not yet: dc2" in federation.confine("dc2")) == is_cut_off
     assert not any(accepts(s1, secret) for secret in secrets)
     federation.heal()
     federation.until(lambda: t1.get("/v1/acl/token/self", till.token)["Local"])

@@ -76,7 +76,7 @@ def test_no_command_makes_a_branch_more_than_a_spoke(federation: Federation) -> 
     s1.run("federation invite shop7 -branch")
     report = s1.run("federation remove shop7")
     assert "no secret that works elsewhere" in " ".join(report.split())
-    assert "NOT CONFIRMED" not in report
+    assert "Not yet" not in report
     assert "is one again" in s1.run("federation invite shop7")
     assert _record(s1).roles.branches == {"dc2", "shop7"}
     s1.run("federation remove shop7")
@@ -206,7 +206,7 @@ def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federati
     report = federation.confine("dc2")
     for secret in ("agents' CA", "All global tokens", "gossip key", "mesh's CA"):
         assert secret in report
-    assert "NOT CONFIRMED" not in report
+    assert "Not yet" not in report
     assert not thief.valid_tokens(s1)
     _assert_healthy_branch(federation)
     assert "All global tokens" in s1.run("federation remove -dry-run dc2")
@@ -248,7 +248,7 @@ def test_a_datacenter_that_is_promoted_and_confined_in_a_split_ends_as_a_branch(
     federation.until(federation["t1"].status)
     federation.cut_link("dc1", "dc2")
     federation["t1"].run("federation promote -force dc2")
-    assert "NOT CONFIRMED by dc2" in federation.confine("dc2")
+    assert "Not yet: dc2" in federation.confine("dc2")
     federation.heal()
     _assert_healthy_branch(federation)
     assert federation["t1"].get("/v1/operator/federation/primary")["Primary"] == "dc1"
@@ -308,7 +308,7 @@ def test_a_cut_off_branch_replaces_the_signer_of_a_revoked_server(federation: Fe
         federation.join(federation.machine("dc2", name, role), line)
 
     enrol("t2", "server")
-    federation.until(lambda: "NOT CONFIRMED" in t1.try_run("machines revoke dc2/t2").output.upper())
+    federation.until(lambda: "Not yet: " in t1.try_run("machines revoke dc2/t2").output)
     federation.machines.pop("t2").power_off()
     enrol("c1", "client")
     federation.heal()

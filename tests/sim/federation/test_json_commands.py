@@ -97,7 +97,8 @@ def test_the_commands_for_services(federation: Federation) -> None:
     assert "api" in str(document(s1, "services names", as_root=True))
     assert "Service api" in [row["Subject"] for row in document(s1, "status", as_root=True)]
     assert "Calls" in document(s1, "mesh top")
-    assert document(s1, "intention disconnect web api") == {"Source": "web", "Destination": "api"}
+    requested = document(s1, "intention disconnect web api")
+    assert (requested["Source"], requested["Arrival"]["Pending"]) == ("web", [])
     assert document(s1, "services remove web", as_root=True) == {"Service": "web"}
     s1.run("config write " + _exports(federation))
     assert document(s1, "services unexport -name api -consumer-peers acme")["Peers"] == ["acme"]

@@ -44,7 +44,7 @@ def test_a_revoked_gateway_loses_its_tokens_and_its_traffic_and_no_restore_undoe
     assert len(thief.valid_tokens(s1)) == 4
 
     report = c1.run("machines revoke dc2/gw2")
-    assert "Confirmed by dc1, dc2." in report
+    assert "Arrived in 2 of 2 sites." in report
     assert "proconsul keyring -rotate" in report
     assert "All global tokens" not in report
     assert not thief.valid_tokens(s1) + thief.valid_tokens(t1)
@@ -76,9 +76,9 @@ def test_a_secondary_revokes_without_the_primary_which_follows_later(
     )
     s1.power_off()
 
-    result = t1.try_run("machines revoke -timeout 1s dc1/c1")
+    result = t1.try_run("machines revoke -wait 1s dc1/c1")
     assert result.status == 2
-    assert "Confirmed by dc2.\nNOT CONFIRMED by dc1" in result.output
+    assert "Arrived in 1 of 2 sites. Not yet: dc1 (" in result.output
     assert not thief.valid_tokens(t1)
     federation.until(lambda: not c2.http("GET", "/v1/agent/services", token=thief.tokens["dns"]), 2)
     s1.power_on()
@@ -133,7 +133,7 @@ def test_a_revocation_is_completed_although_it_ends_the_callers_connection(
     assert "run this on another machine" in c1.try_run("machines revoke c1").output
     assert "dc1/c1 active" in states(s1)
     federation.add_datacenter("dc1", s2="server")  # commits then take time
-    c1.try_run("machines revoke -force -timeout 1s c1")
+    c1.try_run("machines revoke -force -wait 1s c1")
     assert "dc1/c1 revoked" in states(s1)
 
 

@@ -89,7 +89,7 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     federation.add("dc1", "c1", "client")
     t1.power_off()
     commands = (
-        "machines revoke -timeout 5s dc1/c1",
+        "machines revoke dc1/c1",
         "tls ca rotate -timeout 60s",
         "keyring -rotate",
         "federation invite -branch dc3",
@@ -99,15 +99,14 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     s1.run("federation site -often-offline dc2")
     for command in commands:
         s1.run(command)
-    assert "NOT CONFIRMED by the often offline dc2" in s1.run(commands[0])
+    assert "Not yet: dc2 (often offline)." in s1.run(commands[0])
+    assert s1.try_run(f"{commands[0]} -wait 2s").status == 2
     t1.power_on()
     federation.until(t1.status)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(
-    "command", ["federation remove dc2", "machines revoke -force -timeout 5s dc2/t1"]
-)
+@pytest.mark.parametrize("command", ["federation remove dc2", "machines revoke -force dc2/t1"])
 @starts_from(two_datacenters)
 def test_a_ship_that_was_shut_out_while_skipped_cannot_return(
     federation: Federation, command: str

@@ -85,8 +85,8 @@ class Branches:
         self._confined.add(datacenter)
         with self._operator.routes.changing():
             report = federation.confine(datacenter)
-        if datacenter == HOSTILE and (names := re.search(r"NOT CONFIRMED by ([^.]+)", report)):
-            self._uninformed = set(names[1].split(", ")) - {HOSTILE}
+        if datacenter == HOSTILE and (names := re.search(r"Not yet: (.*)", report)):
+            self._uninformed = set(re.findall(r"(?:^|\), )([\w-]+) \(", names[1])) - {HOSTILE}
         self._ledger.rotations += 1
         federation.sleep(END_S)
         for _, holders in self._secrets.values():

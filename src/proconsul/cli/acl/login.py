@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import (
     API_FLAGS,
@@ -14,6 +15,7 @@ from proconsul.cli.command import (
     load_file,
     pairs,
 )
+from proconsul.client import calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 
@@ -59,15 +61,18 @@ def login(parsed: Parsed) -> None:
         raise
 
 
-@command(*API_FLAGS)
-def logout(parsed: Parsed) -> None:
+@command(arrival.WAIT_FLAG, *API_FLAGS)
+def logout(parsed: Parsed) -> int:
     """Deletes the token that the command uses, which must come from a login.
 
     $ proconsul logout -token-file job.token
     """
     _refuse_arguments(parsed)
     with error_prefix("Error destroying token"):
-        connect(parsed, as_root=False).acl.logout()
+        client = connect(parsed, as_root=False)
+        kind = s.kind_of_token(parsed, client, calls.acl.own_token())
+        client.acl.logout()
+    return arrival.await_on_request(parsed, client, kind)
 
 
 def _refuse_arguments(parsed: Parsed) -> None:

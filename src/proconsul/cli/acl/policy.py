@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
@@ -65,10 +66,11 @@ def _show(parsed: Parsed, policy: ACLPolicy) -> None:
         "The legacy token to retrieve the rules for when creating this policy, in place of -rules",
     ),
     bool_flag("token-secret", "The token of -from-token is a SecretID and not an AccessorID"),
+    arrival.WAIT_FLAG,
     *_SHOWN,
     usage="-name NAME [options]",
 )
-def create(parsed: Parsed) -> None:
+def create(parsed: Parsed) -> int:
     r"""Creates a policy: rules that tokens and roles can be linked to. The rules are
     given as text, as @ and the name of a file, or as - for standard input.
 
@@ -92,6 +94,7 @@ def create(parsed: Parsed) -> None:
         rules=rules,
     )
     _show(parsed, s.attempt(client, call, "Failed to create new policy"))
+    return arrival.await_on_request(parsed, client, arrival.POLICIES)
 
 
 def _rules(client: Client, parsed: Parsed) -> str:
@@ -129,8 +132,8 @@ def _stored(client: Client, policy_id: str) -> ACLPolicy:
         return client.execute(required(calls.acl.policy(policy_id)))
 
 
-@command(_ID, _NAME, *_CONTENT, s.no_merge_flag("policy"), *_SHOWN)
-def update(parsed: Parsed) -> None:
+@command(_ID, _NAME, *_CONTENT, s.no_merge_flag("policy"), arrival.WAIT_FLAG, *_SHOWN)
+def update(parsed: Parsed) -> int:
     """Changes a policy. What is not given stays as it is, unless -no-merge is set.
 
     $ proconsul acl policy update -name operators -rules @operators.hcl
@@ -153,10 +156,11 @@ def update(parsed: Parsed) -> None:
         datacenters=parsed["valid-datacenter"] or old.datacenters or None,
     )
     _show(parsed, s.attempt(client, call, f"Error updating policy {go_quote(policy_id)}"))
+    return arrival.await_on_request(parsed, client, arrival.POLICIES)
 
 
-@command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] POLICY")
-def delete(parsed: Parsed) -> None:
+@command(_ID, _NAME, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] POLICY")
+def delete(parsed: Parsed) -> int:
     """Deletes a policy. Tokens and roles that are linked to it lose what it allowed.
 
     $ proconsul acl policy delete -name operators
@@ -164,6 +168,7 @@ def delete(parsed: Parsed) -> None:
     client = connect(parsed)
     policy_id = _found(client, parsed)
     s.delete(client.acl.delete_policy, "policy", policy_id)
+    return arrival.await_on_request(parsed, client, arrival.POLICIES)
 
 
 @command(*_SHOWN)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
@@ -21,7 +22,7 @@ _ID = s.id_flag("role", "ID")
 _NAME = string_flag("name", "The name of the role.")
 _DESCRIPTION = string_flag("description", "A description of the role")
 _SHOWN = (s.meta_flag("role"), FORMAT_FLAG, *NAMESPACED_FLAGS)
-_CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
+_CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), arrival.WAIT_FLAG, *_SHOWN)
 
 
 def _pretty(role: ACLRole, *, meta: bool, indent: str = "") -> str:
@@ -48,7 +49,7 @@ def _from_flags(client: Client, parsed: Parsed) -> ACLRole:
 @command(
     *templated_policy.flags(), templated_policy.VAR_FLAG, *_CONTENT, usage="-name NAME [options]"
 )
-def create(parsed: Parsed) -> None:
+def create(parsed: Parsed) -> int:
     """Creates a role: a set of policies and identities that tokens can be linked to.
 
     $ proconsul acl role create -name on-call -policy-name operators -policy-name web-config
@@ -71,6 +72,7 @@ def create(parsed: Parsed) -> None:
     role = _from_flags(client, parsed)
     templated_policy.attach(role, templated)
     _show(parsed, s.attempt(client, calls.acl.create_role(body=role), "Failed to create new role"))
+    return arrival.await_on_request(parsed, client, arrival.ROLES)
 
 
 @command(_ID, _NAME, *_SHOWN, usage="[options] ROLE")
@@ -99,7 +101,7 @@ def read(parsed: Parsed) -> None:
 
 
 @command(_ID, s.no_merge_flag("role"), *templated_policy.UPDATE_FLAGS, *_CONTENT)
-def update(parsed: Parsed) -> None:
+def update(parsed: Parsed) -> int:
     """Changes a role. What is given is added to its policies and identities, unless
     -no-merge is set: then it replaces them.
 
@@ -125,10 +127,11 @@ def update(parsed: Parsed) -> None:
     templated_policy.attach(role, templated_policy.updated(parsed, templated))
     call = calls.acl.update_role(role_id, id=role_id, body=role)
     _show(parsed, s.attempt(client, call, f"Error updating role {shown}"))
+    return arrival.await_on_request(parsed, client, arrival.ROLES)
 
 
-@command(_ID, _NAME, *NAMESPACED_FLAGS, usage="[options] -id ROLE")
-def delete(parsed: Parsed) -> None:
+@command(_ID, _NAME, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] -id ROLE")
+def delete(parsed: Parsed) -> int:
     """Deletes a role. Tokens that are linked to it lose what it allowed.
 
     $ proconsul acl role delete -name on-call
@@ -137,6 +140,7 @@ def delete(parsed: Parsed) -> None:
         raise CommandError("Must specify the -id or -name parameters")
     client = connect(parsed)
     s.delete(client.acl.delete_role, "role", s.selected_id(client, parsed, "role"))
+    return arrival.await_on_request(parsed, client, arrival.ROLES)
 
 
 @command(*_SHOWN)

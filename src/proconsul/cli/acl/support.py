@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Literal, TypeVar
 
+from proconsul.cli import arrival
 from proconsul.cli.command import load_data, out
 from proconsul.client import ApiCall, Client
 from proconsul.client.models import (
     ACLLink,
     ACLNodeIdentity,
     ACLServiceIdentity,
+    ACLToken,
 )
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util import defaults
@@ -206,6 +209,17 @@ def attempt(client: Client, call: ApiCall[T], failure: str) -> T:
     """Returns the result of the call. Raises a CommandError whose message begins with `failure`."""
     with error_prefix(failure):
         return client.execute(call)
+
+
+def kind_of_token(parsed: Parsed, client: Client, read: ApiCall[ACLToken]) -> str | None:
+    """Returns what `-wait` has to wait for after a token's deletion, or None for a local token."""
+    if arrival.is_demanded(parsed):
+        from proconsul.domain.errors import AclNotFoundError
+
+        with suppress(AclNotFoundError):  # A global token may not have reached this datacenter.
+            if client.execute(read).local:
+                return None
+    return arrival.TOKENS
 
 
 def delete(method: Callable[[str], bool], noun: str, identifier: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import (
@@ -109,10 +110,11 @@ def _show(parsed: Parsed, token: ACLToken | BootstrapToken) -> None:
     _META,
     *templated_policy.flags(),
     templated_policy.VAR_FLAG,
+    arrival.WAIT_FLAG,
     *s.link_flags("token", roles=True),
     *_SHOWN,
 )
-def create(parsed: Parsed) -> None:
+def create(parsed: Parsed) -> int:
     """Creates a token. What it may do comes from the policies, roles and identities
     that it is linked to. Programs use its SecretID, `acl` commands its AccessorID.
 
@@ -147,7 +149,12 @@ def create(parsed: Parsed) -> None:
         expiration_ttl=parsed["expires-ttl"] if parsed["expires-ttl"] > 0 else None,
         body=token,
     )
-    _show(parsed, s.attempt(client, call, "Failed to create new token"))
+    return _show_written(parsed, client, s.attempt(client, call, "Failed to create new token"))
+
+
+def _show_written(parsed: Parsed, client: Client, token: ACLToken) -> int:
+    _show(parsed, token)
+    return arrival.await_on_request(parsed, client, None if token.local else arrival.TOKENS)
 
 
 def _accessor(client: Client, parsed: Parsed) -> str:
@@ -236,6 +243,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
         for flag in _LINKS
     ),
     *templated_policy.UPDATE_FLAGS,
+    arrival.WAIT_FLAG,
     _merge("policies"),
     _merge("roles"),
     _merge("service identities"),
@@ -250,7 +258,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
     *s.link_flags("token", roles=True),
     *_SHOWN,
 )
-def update(parsed: Parsed) -> None:
+def update(parsed: Parsed) -> int:
     """Changes a token. Policies, roles and identities that are given replace those of
     the same kind, and the -append options add to them.
 
@@ -281,11 +289,13 @@ def update(parsed: Parsed) -> None:
     token.roles = s.merged_links(kept.roles, s.links(client, parsed, "role"))
     templated_policy.attach(token, templated_policy.updated(parsed, token.templated_policies))
     call = calls.acl.update_token(accessor, name=parsed.given.get("name"), body=token)
-    _show(parsed, s.attempt(client, call, f"Failed to update token {accessor}"))
+    return _show_written(
+        parsed, client, s.attempt(client, call, f"Failed to update token {accessor}")
+    )
 
 
-@command(*_ID, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")
-def delete(parsed: Parsed) -> None:
+@command(*_ID, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")
+def delete(parsed: Parsed) -> int:
     """Deletes a token by its AccessorID, of which the beginning is enough.
 
     $ proconsul acl token delete -id 986193
@@ -293,7 +303,10 @@ def delete(parsed: Parsed) -> None:
     if not parsed["id"]:
         raise CommandError("Must specify the -id parameter")
     client = connect(parsed)
-    s.delete(client.acl.delete_token, "token", _accessor(client, parsed))
+    accessor = _accessor(client, parsed)
+    kind = s.kind_of_token(parsed, client, calls.acl.token(accessor))
+    s.delete(client.acl.delete_token, "token", accessor)
+    return arrival.await_on_request(parsed, client, kind)
 
 
 @command(_META, *_SHOWN)
@@ -310,8 +323,8 @@ def list_all(parsed: Parsed) -> None:
     formats.show(parsed, [formats.in_order(token, _STUB_FIELDS) for token in tokens], shown)
 
 
-@command(*_ID, _DESCRIPTION, *_SHOWN)
-def clone(parsed: Parsed) -> None:
+@command(*_ID, _DESCRIPTION, arrival.WAIT_FLAG, *_SHOWN)
+def clone(parsed: Parsed) -> int:
     """Creates a token with new IDs that may do the same as another one.
 
     $ proconsul acl token clone -id 986193 -description "Second web server"
@@ -321,7 +334,7 @@ def clone(parsed: Parsed) -> None:
     client = connect(parsed)
     accessor = _accessor(client, parsed)
     call = calls.acl.clone_token(accessor, description=parsed["description"])
-    _show(parsed, s.attempt(client, call, "Error cloning token"))
+    return _show_written(parsed, client, s.attempt(client, call, "Error cloning token"))
 
 
 @command(FORMAT_FLAG, *API_FLAGS, usage="[options] [FILE]")

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from textwrap import fill
+from typing import Any
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     API_FLAGS,
     CLIENT_FLAGS,
@@ -17,8 +20,8 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
-from proconsul.client import ApiError, Client, models
-from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.client import ApiError
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.federation.machines import (
     KEY_CHARS,
     MachineContact,
@@ -30,6 +33,7 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 POLL_S = 1.0
+RESPONSE_S = 10.0
 _BRANCH_FLAG = bool_flag("branch", "The first argument is a branch, and not a machine.")
 _KEEP_FLAG = bool_flag(
     "keep-connections", "Close no open connections, because the machine is not stolen."
@@ -43,7 +47,8 @@ _REVOKE_FLAGS = (
     bool_flag("keep-invitation", "Leave the invitation open with which the machine joined."),
     _KEEP_FLAG,
     string_flag("key", "The beginning of its key. It selects among machines of the same name."),
-    duration_flag("timeout", "How long to wait for all datacenters to confirm.", 10.0),
+    arrival.WAIT_FLAG,
+    arrival.WAIT_FLAG._replace(name="timeout", dest="wait", is_listed=False),
     JSON_FLAG,
     *API_FLAGS,
 )
@@ -127,11 +132,12 @@ def grant(parsed: Parsed) -> None:
         names = connect(parsed).machine.grant_services(
             node=node, services=services, branch=parsed["branch"]
         )
-    _print_names(parsed, node, names)
+    text = _describe_names(node, names, is_branch=parsed["branch"])
+    out_result(parsed, _document(parsed, node, names), text)
 
 
-@command(JSON_FLAG, _BRANCH_FLAG, _KEEP_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
-def withdraw(parsed: Parsed) -> None:
+@command(JSON_FLAG, _BRANCH_FLAG, _KEEP_FLAG, arrival.WAIT_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
+def withdraw(parsed: Parsed) -> int:
     """Revokes a machine's tokens and certificates for these services, and takes its instances out of
     the catalog. It closes the open connections from these services, also those of other machines.
     With -branch, it instead ends the failover to a branch. It needs acl = "write".
@@ -139,30 +145,34 @@ def withdraw(parsed: Parsed) -> None:
     $ proconsul machines withdraw dc2/app7 billing
     """
     node, services = _names(parsed)
+    client = connect(parsed)
     with error_prefix("Error withdrawing names", ApiError):
-        names = connect(parsed).machine.withdraw_services(
+        names = client.machine.withdraw_services(
             node=node,
             services=services,
             branch=parsed["branch"],
             keep_connections=parsed["keep-connections"],
         )
-    _print_names(parsed, node, names)
-    if parsed["branch"]:
-        return
+    out(_describe_names(node, names, is_branch=parsed["branch"]))
+    if not parsed["branch"]:
+        _describe_withdrawal(services, cuts=not parsed["keep-connections"])
+    return arrival.conclude(parsed, client, arrival.MEMBERSHIP, _document(parsed, node, names))
+
+
+def _describe_withdrawal(services: str, *, cuts: bool) -> None:
     # A certificate of 0.2.0 can outlast the upgrades to 0.3.0 and to this release. Remove in 0.5.0.
     out(
-        f"Our proxies refuse its certificates for {services} in all reachable datacenters with upgraded"
-        " servers. A certificate that release 0.2.0 has signed works until it expires, unless you revoke"
-        " the machine."
+        f"Our proxies refuse its certificates for {services} wherever this change has arrived. A"
+        " certificate that release 0.2.0 has signed works until it expires, unless you revoke the machine."
     )
-    if parsed["keep-connections"]:
-        out("Open connections stay. To close them, repeat this without -keep-connections.")
-    else:
+    if cuts:
         out(
             f"Open connections from {services} are closed, also those of other machines and those that a"
             " wildcard allows. If the machine is in a branch, all connections from there to other"
             " datacenters are closed, too."
         )
+    else:
+        out("Open connections stay. To close them, repeat this without -keep-connections.")
 
 
 def _names(parsed: Parsed) -> tuple[str, str]:
@@ -171,9 +181,8 @@ def _names(parsed: Parsed) -> tuple[str, str]:
     return parsed.args[0], ",".join(parsed.args[1:])
 
 
-def _print_names(parsed: Parsed, node: str, services: list[str]) -> None:
-    document = {"Branch" if parsed["branch"] else "Node": node, "Services": services}
-    out_result(parsed, document, _describe_names(node, services, is_branch=parsed["branch"]))
+def _document(parsed: Parsed, node: str, services: list[str]) -> dict[str, Any]:
+    return {"Branch" if parsed["branch"] else "Node": node, "Services": services}
 
 
 def _describe_names(node: str, services: list[str], *, is_branch: bool) -> str:
@@ -188,7 +197,7 @@ def revoke(parsed: Parsed) -> int:
     """Ends the RPCs, tokens and mesh calls of a stolen or retired machine, and closes its
     invitation. The report lists the shared secrets that it still knows. Run it on another machine,
     in any datacenter that has a leader. The exit status is 2 if a datacenter has not confirmed.
-    It needs operator = "write" and acl = "write".
+    Only -wait counts the often offline ones, too. It needs operator = "write" and acl = "write".
 
     $ proconsul machines revoke dc2/web7
     """
@@ -204,48 +213,56 @@ def revoke_certificate(parsed: Parsed) -> int:
 
 
 def _revoke(parsed: Parsed, name: str) -> int:
-    client = connect(parsed)
+    arrival.refuse_with_dry_run(parsed)
+    send = partial(
+        connect(parsed).machine.revoke,
+        node=name,
+        force=parsed["force"],
+        keep_invitation=parsed["keep-invitation"],
+        keep_connections=parsed["keep-connections"],
+        dry_run=parsed["dry-run"],
+    )
+    began = time.monotonic()
     with error_prefix(f"Error revoking {name}"):
-        document = _send(client, parsed, name).raw
+        document = _until_response(lambda: send(key=parsed["key"]).raw)
     report = decode_report(document, RevocationReport)
-    lines = _lines(report, parsed)
-    out_result(parsed, document, "\n".join(lines))
-    return 2 if report.unconfirmed else 0
+    assert report.machine is not None
+    text = "\n".join(_lines(report, report.machine, parsed))
+    if parsed["dry-run"]:
+        out_result(parsed, document, text)
+        return 0
+    key = report.machine.keys[0]  # never a successor
+    status = arrival.conclude_repeatable(
+        parsed, document, text, lambda: send(key=key).raw, began=began
+    )
+    if not document["Unconfirmed"]:
+        return status
+    keep = " -keep-invitation" * parsed["keep-invitation"]
+    keep += " -keep-connections" * parsed["keep-connections"]
+    name = printable(f"{report.machine.datacenter}/{report.machine.node}")
+    out("They follow at the next contact. To check that, or to revoke it there now, run:")
+    out(f"     $ proconsul machines revoke{keep} -key {key[:KEY_CHARS]} {name}")
+    return arrival.NOT_ARRIVED
 
 
-def _send(client: Client, parsed: Parsed, name: str) -> models.RevocationReport:
-    """Repeats the request until all have confirmed. A response is lost if it passes the revoked server."""
-    deadline = time.monotonic() + parsed["timeout"]
-    key = parsed["key"]
-    report = None
+def _until_response(send: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+    """Repeats the request, because a response is lost if it passes the revoked server."""
+    deadline = time.monotonic() + RESPONSE_S
     while True:
         try:
-            report = client.machine.revoke(
-                node=name,
-                key=key,
-                force=parsed["force"],
-                keep_invitation=parsed["keep-invitation"],
-                keep_connections=parsed["keep-connections"],
-                dry_run=parsed["dry-run"],
-            )
+            return send()
         except ApiError as error:
-            if report is None and error.status < 500:
+            if error.status < 500:
                 raise
-            if report is None and time.monotonic() >= deadline:
+            if time.monotonic() >= deadline:
                 raise CommandError(
                     f"{error}\nIt may have been revoked nevertheless. Repeat this on another machine."
                 ) from None
-        if report is not None:
-            if not (report.machine and report.unconfirmed) or time.monotonic() >= deadline:
-                return report
-            key = report.machine.keys[0]  # never a successor
         time.sleep(POLL_S)
 
 
-def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
-    machine = report.machine
+def _lines(report: RevocationReport, machine: MachineSummary, parsed: Parsed) -> Iterator[str]:
     is_done = not parsed["dry-run"]
-    assert machine is not None
     name = printable(f"{machine.datacenter}/{machine.node}")
     key = machine.keys[0][:KEY_CHARS]
     verb = "Revoked" if is_done else "This would revoke"
@@ -254,17 +271,6 @@ def _lines(report: RevocationReport, parsed: Parsed) -> Iterator[str]:
         yield f"{verb} the invitation {report.closed_invitation}, with which it joined."
     if report.connections:
         yield fill(printable(report.connections), 100, break_on_hyphens=False)
-    if report.confirmed:
-        yield f"Confirmed by {', '.join(report.confirmed)}."
-    if offline := printable(", ".join(report.offline)):
-        yield f"NOT CONFIRMED by the often offline {offline}, which follow when they return."
-    for datacenter, reason in report.unconfirmed.items():
-        yield printable(f"NOT CONFIRMED by {datacenter}: {reason}")
-    if report.unconfirmed:
-        keep = " -keep-invitation" * parsed["keep-invitation"]
-        keep += " -keep-connections" * parsed["keep-connections"]
-        yield "They follow at the next contact. To check that, or to revoke it there now, run:"
-        yield f"     $ proconsul machines revoke{keep} -key {key} {name}"
     yield "\nErase the machine. If you cannot trust that, it keeps:"
     yield from numbered(report.exposures)
     if not is_done:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from functools import partial
 
+from proconsul.cli import arrival
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, numbered, only_argument
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.federation.confinement import Confinement
 from proconsul.util.command_errors import error_prefix
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 
@@ -17,11 +21,12 @@ from proconsul.util.printable import printable
     bool_flag(
         "keep-connections", "Close no open connections, because the datacenter is not stolen."
     ),
+    arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
-def confine(parsed: Parsed) -> None:
+def confine(parsed: Parsed) -> int:
     """Makes a datacenter a branch, which can harm only itself. Only a removal and a new
     invitation undo that. The report lists the secrets that the datacenter has seen, and how to
     replace each. It needs operator = "write" and acl = "write", and may be repeated.
@@ -31,14 +36,21 @@ def confine(parsed: Parsed) -> None:
     """
     target = only_argument(parsed, "datacenter")
     federation = connect(parsed).federation
-    send = federation.plan_confinement if parsed["dry-run"] else federation.confine
+    arrival.refuse_with_dry_run(parsed)
+    method = federation.plan_confinement if parsed["dry-run"] else federation.confine
+    send = partial(method, target, keep_connections=parsed["keep-connections"])
+    began = time.monotonic()
     with error_prefix(f"Error confining {target}"):
-        document = send(target, keep_connections=parsed["keep-connections"]).raw
+        document = send().raw
     report = decode_report(document, Confinement)
     sections = _sections(
         target, report, is_done=not parsed["dry-run"], cuts=not parsed["keep-connections"]
     )
-    out_result(parsed, document, "\n\n".join(sections))
+    text = "\n\n".join(sections)
+    if parsed["dry-run"]:
+        out_result(parsed, document, text)
+        return 0
+    return arrival.conclude_repeatable(parsed, document, text, lambda: send().raw, began=began)
 
 
 def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) -> Iterator[str]:
@@ -65,11 +77,8 @@ def _sections(target: str, report: Confinement, *, is_done: bool, cuts: bool) ->
             "Envoy cannot tell its open connections from others, so a confinement closes ALL CONNECTIONS\n"
             "THROUGH MESH GATEWAYS once. If it is not stolen, -keep-connections avoids that."
         )
-    if names := printable(", ".join(report.unconfirmed)):
-        yield (
-            f"NOT CONFIRMED by {names}. They treat {target} as before until they can be reached.\n"
-            "Repeat this command to check that."
-        )
+    if not is_done and (names := printable(some_names(report.unconfirmed))):
+        yield f"No response from {names}. They would treat {target} as before until they can be reached."
     if report.exposures:
         title = f"{target} has seen these secrets. Replace them in this order:"
         yield "\n".join([title, *numbered(report.exposures)])

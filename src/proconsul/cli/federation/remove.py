@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from functools import partial
 from textwrap import fill
 
 from msgspec.structs import astuple
 
+from proconsul.cli import arrival
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, numbered, only_argument, table
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.diagnostics.inventory.references import RemovalReport
 from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 
@@ -24,11 +28,12 @@ from proconsul.util.printable import printable
     bool_flag(
         "keep-connections", "Close no open connections, because the datacenter is not stolen."
     ),
+    arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] DATACENTER",
 )
-def remove(parsed: Parsed) -> None:
+def remove(parsed: Parsed) -> int:
     """Makes all other datacenters forget one, whether it is dead or still running. Its
     certificates and services are refused, and its invitations and the tokens of its enrolled
     machines are revoked. The report lists the settings that still name it, and the secrets
@@ -44,21 +49,27 @@ def remove(parsed: Parsed) -> None:
         raise UsageError("-undo cannot be forced: give only one of them")
     if parsed["undo"] and parsed["keep-connections"]:
         raise UsageError("-undo closes no connections: leave -keep-connections out")
+    arrival.refuse_with_dry_run(parsed)
     federation = connect(parsed).federation
     if parsed["undo"]:
-        with error_prefix(f"Error admitting {target}"):
-            document = federation.undo_removal(target).raw
-        report = decode_report(document, RemovalReport)
-        sections = [f"{target} may join the federation again.", *_unconfirmed(report)]
+        send = partial(federation.undo_removal, target)
     else:
-        send = federation.plan_removal if parsed["dry-run"] else federation.remove
-        with error_prefix(f"Error removing {target}"):
-            document = send(
-                target, force=parsed["force"], keep_connections=parsed["keep-connections"]
-            ).raw
+        method = federation.plan_removal if parsed["dry-run"] else federation.remove
+        send = partial(
+            method, target, force=parsed["force"], keep_connections=parsed["keep-connections"]
+        )
+    began = time.monotonic()
+    with error_prefix(f"Error {'admitting' if parsed['undo'] else 'removing'} {target}"):
+        document = send().raw
+    if parsed["undo"]:
+        text = f"{target} may join the federation again."
+    else:
         report = decode_report(document, RemovalReport)
-        sections = [*_sections(target, report, is_done=not parsed["dry-run"])]
-    out_result(parsed, document, "\n\n".join(sections))
+        text = "\n\n".join(_sections(target, report, is_done=not parsed["dry-run"]))
+    if parsed["dry-run"]:
+        out_result(parsed, document, text)
+        return 0
+    return arrival.conclude_repeatable(parsed, document, text, lambda: send().raw, began=began)
 
 
 def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[str]:
@@ -76,7 +87,8 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
             f"CUTS OFF {spokes}: {target} is their last relay, so they need direct links.\n"
             "Open those, or name another relay with `proconsul federation relays`."
         )
-    yield from _unconfirmed(report)
+    if not is_done and (names := printable(some_names(report.unconfirmed))):
+        yield f"No response from {names}. They would follow when they can be reached."
     cells = ([cell or "(all)" for cell in astuple(row)] for row in report.references)
     for rows in table(["Kind", "Name", "Field", "Datacenter"], cells):
         yield f"These still refer to {target}. Change or delete them:\n{rows}"
@@ -88,11 +100,3 @@ def _sections(target: str, report: RemovalReport, *, is_done: bool) -> Iterator[
     yield "\n".join([title, *numbered(report.exposures)])
     if not is_done:
         yield "Nothing was changed."
-
-
-def _unconfirmed(report: RemovalReport) -> Iterator[str]:
-    if names := printable(", ".join(report.unconfirmed)):
-        yield (
-            f"NOT CONFIRMED by {names}.\n"
-            "They follow when they can be reached. Repeat this command to check that."
-        )

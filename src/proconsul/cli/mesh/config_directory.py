@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     CLIENT_FLAGS,
     JSON_FLAG,
@@ -15,7 +16,7 @@ from proconsul.cli.command import (
     out,
     out_result,
 )
-from proconsul.cli.mesh.config_entries import warn_of_open_paths
+from proconsul.cli.mesh.config_entries import replicated_kind, warn_of_open_paths
 from proconsul.cli.mesh.disconnect import losing_sources, note_spared_pairs
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiError, Client
@@ -155,10 +156,11 @@ def diff(parsed: Parsed) -> int:
         " directory that is empty or may be a copy.",
     ),
     bool_flag("force", "Also undo what somebody else has changed, and take over their entries."),
+    arrival.WAIT_FLAG,
     *_COMMON,
     usage=_USAGE,
 )
-def apply(parsed: Parsed) -> None:
+def apply(parsed: Parsed) -> int:
     """Writes the config entries of all HCL and JSON files below a directory to the
     primary, in one transaction. It changes nothing if a file is invalid, or if it
     would undo what somebody else has changed.
@@ -187,7 +189,10 @@ def apply(parsed: Parsed) -> None:
         titles = some_names([version.title for version in comparison.unowned])
         err(printable(f"Warning: These entries belong to no directory, and stay: {titles}"))
     summary = f"==> Changes applied: {len(shown)}" if shown else "==> Nothing to change"
-    out_result(parsed, _document(sides, comparison), summary)
+    # A pipeline that repeats the command still waits for what its earlier run has written.
+    is_repeated = not shown and arrival.is_demanded(parsed)
+    kind = arrival.ENTRIES if is_repeated else replicated_kind(change.kind for change in shown)
+    return arrival.conclude(parsed, sides.client, kind, _document(sides, comparison), summary)
 
 
 def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from proconsul.cli import arrival
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources, stored_requests
 from proconsul.cli.mesh.primary import in_primary
@@ -36,10 +38,11 @@ _NAME = string_flag("name", "The name of the config entry.")
         "modify-index",
         "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
     ),
+    arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
     usage="[options] FILE",
 )
-def write(parsed: Parsed) -> None:
+def write(parsed: Parsed) -> int:
     """Creates or updates a config entry from a file in HCL or JSON, or from standard
     input if the file is -.
 
@@ -78,6 +81,14 @@ def write(parsed: Parsed) -> None:
     note_spared(restricted, entry.name)
     if entry.kind in ("http-route", "route-policy"):
         warn_of_open_paths(client, [entry.name])
+    return arrival.await_on_request(parsed, client, replicated_kind([entry.kind]))
+
+
+def replicated_kind(kinds: Iterable[str]) -> str | None:
+    """Returns what other datacenters copy after a change of such entries, or None if all are local."""
+    from proconsul.domain.mesh.config_entries.kinds import LOCAL_KINDS
+
+    return None if LOCAL_KINDS.issuperset(kinds) else arrival.ENTRIES
 
 
 def warn_of_open_paths(client: Client, routes: list[str]) -> None:
@@ -198,10 +209,11 @@ def list_all(parsed: Parsed) -> None:
     string_flag("filename", "A file with the entry, instead of -kind and -name."),
     bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
     uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
+    arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
     usage="[options] -kind KIND -name NAME",
 )
-def delete(parsed: Parsed) -> None:
+def delete(parsed: Parsed) -> int:
     """Deletes a config entry.
 
     $ proconsul config delete -kind service-defaults -name web
@@ -233,3 +245,4 @@ def delete(parsed: Parsed) -> None:
     for line in warnings:
         err(line)
     note_spared(restricted, name)
+    return arrival.await_on_request(parsed, client, replicated_kind([kind]))

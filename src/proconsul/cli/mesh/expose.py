@@ -5,6 +5,7 @@ It follows Consul's command/connect/expose. It has nothing to do with the `expos
 
 from __future__ import annotations
 
+from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.mesh.intention_names import Finder
 from proconsul.client import Client
@@ -21,9 +22,10 @@ _KIND = "ingress-gateway"
     int_flag("port", "(Required) Port of the gateway's listener."),
     string_flag("protocol", "Protocol of the service: tcp, http, http2 or grpc.", "tcp"),
     strings_flag("host", "A host name that leads to the service. May be given several times."),
+    arrival.WAIT_FLAG,
     *API_FLAGS,
 )
-def run(flags: Parsed) -> None:
+def run(flags: Parsed) -> int:
     """Makes a service of the mesh available at a port of an ingress gateway. It
     updates the gateway's config entry, and sets up an intention that allows it.
 
@@ -53,6 +55,7 @@ def run(flags: Parsed) -> None:
     out(f'Successfully updated config entry for ingress service "{gateway}"')
     with error_prefix("Error creating intention"):
         _allow(client, gateway, service)
+    return arrival.await_on_request(flags, client, arrival.ENTRIES)
 
 
 def _name(flags: Parsed, flag: str, what: str) -> str:

@@ -6,6 +6,7 @@ import json
 from contextlib import suppress
 from datetime import UTC, datetime
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     JSON_FLAG,
     NAMESPACED_FLAGS,
@@ -14,7 +15,6 @@ from proconsul.cli.command import (
     connect,
     err,
     out,
-    out_result,
     pairs,
 )
 from proconsul.cli.mesh import entry_sources
@@ -60,10 +60,11 @@ def _read(client: Client, located: Intention) -> Intention:
     bool_flag("file", "The arguments are files with intentions as JSON."),
     bool_flag("replace", "Replace an intention between the same services."),
     strings_flag("meta", "Metadata as key=value. May be repeated."),
+    arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
     usage="[options] SRC DST\n[options] -file FILE...",
 )
-def create(parsed: Parsed) -> None:
+def create(parsed: Parsed) -> int:
     """Allows or denies connections from the service SRC to the service DST. Either may
     be * for all services. A service of a cluster peer is written as peer:PEER/SRC.
     A service of one datacenter is dc:DATACENTER/SRC, and of any branch branches:SRC.
@@ -95,6 +96,7 @@ def create(parsed: Parsed) -> None:
     for intention in wanted:
         if _action(intention) != "allow":
             note_spared([source_of(intention)], destination_of(intention))
+    return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
 
 def _warn_of_unknown(client: Client, datacenter: str) -> None:
@@ -276,8 +278,8 @@ def check(parsed: Parsed) -> int:
     return 0 if allowed else 1
 
 
-@command(*NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
-def delete(parsed: Parsed) -> None:
+@command(arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
+def delete(parsed: Parsed) -> int:
     """Deletes an intention.
 
     $ proconsul intention delete web db
@@ -303,10 +305,11 @@ def delete(parsed: Parsed) -> None:
     out("Intention deleted.")
     if intention and _action(intention) != "deny":
         note_spared([source_of(intention)], destination_of(intention))
+    return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
 
-@command(JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")
-def disconnect(parsed: Parsed) -> None:
+@command(arrival.WAIT_FLAG, JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")
+def disconnect(parsed: Parsed) -> int:
     """Closes the open connections from SRC to DST in all datacenters. Connections of other
     callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
     services. As in a denial, SRC includes the callers in branches, but not those of peers.
@@ -327,10 +330,13 @@ def disconnect(parsed: Parsed) -> None:
         raise CommandError("Error: Give the whole name of a service, or * for all.")
     with error_prefix("Error requesting the disconnection"):
         place = intention.source_peer or with_datacenter(intention.source_datacenter, "")
-        request_disconnect(connect(parsed), place, *names)
-    out_result(
+        client = connect(parsed)
+        request_disconnect(client, place, *names)
+    return arrival.conclude(
         parsed,
+        client,
+        arrival.ENTRIES,
         {"Source": parsed.args[0], "Destination": parsed.args[1]},
         f"Requested: the proxies of {parsed.args[1]} close the connections from {parsed.args[0]}"
-        " as soon as they get this change. A site that is cut off gets it when it returns.",
+        " as soon as they get this change.",
     )

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from functools import cache, partial
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     CLIENT_FLAGS,
     JSON_FLAG,
@@ -23,7 +24,7 @@ from proconsul.cli.mesh.why import explain_url
 from proconsul.cli.reports import only_argument
 from proconsul.cli.timeout_flag import TIMEOUT_FLAG, timeout_ms
 from proconsul.client import Client
-from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.mesh.config_entries.acme_certificate import LETS_ENCRYPT
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate, from_files
@@ -85,14 +86,18 @@ _FORCE = bool_flag(
         "rate-limit", "The requests of one client at each edge, as 10/s, 100/m or 1000/h, or none."
     ),
     TIMEOUT_FLAG,
-    duration_flag("wait", "How long to wait until the site works. 0 does not wait.", 120.0),
+    arrival.WAIT_FLAG._replace(
+        usage="How long to wait until the site works. The default is 2m, and 0 does not wait. If this is"
+        " given, the exit status is 2 unless the servers of all datacenters have the change by then.",
+        default=120.0,
+    ),
     _FORCE,
     _DRY_RUN,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
 )
-def publish(parsed: Parsed) -> None:
+def publish(parsed: Parsed) -> int:
     """Makes a service of any datacenter a web site at the edge, which "proconsul setup
     -role edge" runs. It writes ordinary config entries and an intention, and waits
     until the site works. The certificate comes from Let's Encrypt, and renews itself:
@@ -107,6 +112,7 @@ def publish(parsed: Parsed) -> None:
     $ proconsul services publish -host shop7.example.com -datacenter shop7 till
     """
     request = _request(parsed)
+    deadline = time.monotonic() + parsed["wait"]
     # -datacenter may name a branch, which must neither be asked for the primary nor get the key.
     client = connect(parsed).using(datacenter="")
     primary = in_primary(client)
@@ -130,19 +136,26 @@ def publish(parsed: Parsed) -> None:
         Rollout(
             primary, plan, placement, wait_s=parsed["wait"], diagnose=diagnose, report=out
         ).run()
-    _print_result(parsed, request.service, writes)
+    document = _document(parsed, request.service, writes)
+    if parsed["dry-run"] or not parsed["wait"]:
+        out_result(parsed, document)
+        return 0
+    if arrival.is_demanded(parsed):
+        parsed.given["wait"] = max(deadline - time.monotonic(), 0)
+    return arrival.conclude(parsed, client, arrival.ENTRIES, document)
 
 
 @command(
     strings_flag("host", "Withdraw only this DNS name. May be repeated."),
     string_flag("path", "Withdraw only the route with this -path."),
+    arrival.WAIT_FLAG,
     _FORCE,
     _DRY_RUN,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] SERVICE",
 )
-def unpublish(parsed: Parsed) -> None:
+def unpublish(parsed: Parsed) -> int:
     """Undoes "proconsul services publish". It deletes the service's routes, and the
     intentions and certificates that no other route needs. The service's protocol
     stays, and so does every entry that you have written or edited.
@@ -151,6 +164,7 @@ def unpublish(parsed: Parsed) -> None:
     $ proconsul services unpublish -host shop.example.com -path /api api
     """
     service = _service(parsed)
+    arrival.refuse_with_dry_run(parsed)
     hosts = _hosts(parsed)
     path = parsed["path"] and _path(parsed)
     primary = in_primary(connect(parsed))
@@ -170,12 +184,14 @@ def unpublish(parsed: Parsed) -> None:
             f"{service} stays public by routes that an operator has written or edited: {', '.join(foreign)}."
             " Run `proconsul config delete -kind http-route -name NAME`, and repeat this command with -host"
         )
-    _print_result(parsed, service, writes)
+    is_reported = not parsed["dry-run"] and (writes or arrival.is_demanded(parsed))
+    kind = arrival.ENTRIES if is_reported else None
+    return arrival.conclude(parsed, primary, kind, _document(parsed, service, writes))
 
 
-def _print_result(parsed: Parsed, service: str, writes: Sequence[PlannedWrite]) -> None:
+def _document(parsed: Parsed, service: str, writes: Sequence[PlannedWrite]) -> dict[str, object]:
     changes = [{"Description": write.describe(), "Entry": write.body()} for write in writes]
-    out_result(parsed, {"Service": service, "DryRun": parsed["dry-run"], "Changes": changes})
+    return {"Service": service, "DryRun": parsed["dry-run"], "Changes": changes}
 
 
 def _check_side_effects(

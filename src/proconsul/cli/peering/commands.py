@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     CLIENT_FLAGS,
     DATACENTER_FLAG,
@@ -165,10 +166,11 @@ def exported_services(flags: Parsed) -> None:
         " this name. With the federation's last peering, undo -through-gateways. It also works after"
         " the peering is gone.",
     ),
+    arrival.WAIT_FLAG,
     *FLAGS,
     usage="[options] -name NAME",
 )
-def delete(flags: Parsed) -> None:
+def delete(flags: Parsed) -> int:
     """Deletes a peering, and ends the peer's access. The peering has the state DELETING until all
     imported data is removed.
 
@@ -187,6 +189,7 @@ def delete(flags: Parsed) -> None:
     else:
         headline = f"Note: These stay, and would apply to a new peer with the name {peer}:"
         removal.note_grants(client, peer, headline)
+    return arrival.await_on_request(flags, client, arrival.ENTRIES if flags["purge"] else None)
 
 
 def required(flags: Parsed, name: str) -> str:

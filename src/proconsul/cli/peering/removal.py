@@ -24,10 +24,11 @@ from proconsul.util.gocase import go_lower
 _ENDED = ("DELETING", "TERMINATED")
 
 
-def unexport(client: Client, service: str, peer: str) -> None:
+def unexport(client: Client, service: str, peer: str) -> bool:
     """Withdraws an export, and deletes the intentions that simply allow the peer to call the service.
 
-    Raises `CommandError`. A repetition completes an attempt that has failed halfway.
+    Returns True if it has deleted any. Raises `CommandError`. A repetition completes an attempt that has
+    failed halfway.
     """
     entry = exports.read(client)
     names = exports.names_for(entry, peer)
@@ -47,10 +48,11 @@ def unexport(client: Client, service: str, peer: str) -> None:
         for intention in entry_sources.of_peer(matching, peer)
         if go_lower(intention.destination_name) == go_lower(service) and intention.action == "allow"
     ]
-    if allowing:
-        _delete_unless_used(primary, allowing, _exporters(client, service, peer))
-    elif not spellings:
+    if not (allowing or spellings):
         raise CommandError("it is not exported: see `proconsul services exported-services`")
+    users = _exporters(client, service, peer) if allowing else []
+    _delete_unless_used(primary, allowing, users)
+    return bool(allowing) and not users
 
 
 def purge(client: Client, peer: str) -> None:

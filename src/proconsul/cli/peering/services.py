@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 
+from proconsul.cli import arrival
 from proconsul.cli.command import (
     FORMAT_FLAG,
     JSON_FLAG,
@@ -13,7 +14,6 @@ from proconsul.cli.command import (
     connect,
     err,
     out,
-    out_result,
     wants_json,
 )
 from proconsul.cli.mesh import entry_sources
@@ -44,11 +44,12 @@ _PEERS_FLAG = string_flag(
         "Services of those peers that may call it, separated by commas, or * for all. May be repeated.",
     ),
     string_flag("consumer-partitions", "Needs Consul Enterprise."),
+    arrival.WAIT_FLAG,
     NAMESPACE_FLAG,
     *FLAGS,
     usage="[options] -name SERVICE -consumer-peers PEERS",
 )
-def export(flags: Parsed) -> None:
+def export(flags: Parsed) -> int:
     """Lets peers discover a service, by adding it to the config entry exported-services. To call
     it, their services also need intentions, which -allow adds. `services unexport` undoes both.
 
@@ -70,6 +71,7 @@ def export(flags: Parsed) -> None:
     with suppress(ApiError):  # the token need not read peerings
         for peer in sorted(set(peers) - {peering.name for peering in client.peering.list()}):
             err(f"Warning: There is no peering {peer} yet: see `proconsul peering list`.")
+    return arrival.await_on_request(flags, client, arrival.INTENTIONS if callers else None)
 
 
 def _peers(flags: Parsed) -> list[str]:
@@ -119,11 +121,12 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
 @command(
     string_flag("name", "(Required) The service, or * if it was exported by that name."),
     _PEERS_FLAG,
+    arrival.WAIT_FLAG,
     JSON_FLAG,
     *FLAGS,
     usage="[options] -name SERVICE -consumer-peers PEERS",
 )
-def unexport(flags: Parsed) -> None:
+def unexport(flags: Parsed) -> int:
     """Withdraws a service from peers. It also deletes the intentions that allow them to call it,
     unless another datacenter still exports it to them. Denials and HTTP permissions stay.
 
@@ -133,14 +136,16 @@ def unexport(flags: Parsed) -> None:
     peers = _peers(flags)
     client = connect(flags)
     failures = []
+    kind = None
     for peer in peers:
         try:
-            removal.unexport(client, name, peer)
+            if removal.unexport(client, name, peer):
+                kind = arrival.INTENTIONS
         except CommandError as error:  # the other peers must lose their access nevertheless
             failures.append(f"Error withdrawing {name} from {peer}: {error}")
     if failures:
         raise CommandError("\n".join(failures))
-    out_result(flags, {"Service": name, "Peers": peers})
+    return arrival.conclude(flags, client, kind, {"Service": name, "Peers": peers})
 
 
 @command(_FILTER_FLAG, FORMAT_FLAG, *FLAGS)

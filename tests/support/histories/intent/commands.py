@@ -162,7 +162,7 @@ class Commands:
         return result
 
     def revoke(self, site: str) -> Result:
-        return self._expel(f"machines revoke -timeout 5s {self._host(site)}")
+        return self._expel(f"machines revoke {self._host(site)}")
 
     def _expel(self, command: str) -> Result:
         """These commands have an exit status of their own if an absent site has yet to learn of them."""

@@ -1,0 +1,165 @@
+"""Commands say which sites have their change, and claim nothing that was not confirmed."""
+
+from __future__ import annotations
+
+import json
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    hub_and_branch,
+    one_server,
+    starts_from,
+)
+from tests.support.issuer_support import public_pem
+from tests.support.simulation.commands import run_command
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+
+EVERYWHERE = "Arrived in 2 of 2 sites.\n"
+DISCONNECT = "intention disconnect web db"
+
+
+def _sources(server: Machine) -> set[str]:
+    return {row["SourceName"] for row in server.get("/v1/connect/intentions")}
+
+
+@starts_from(hub_and_branch)
+def test_a_branch_has_a_change_when_the_command_says_so(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    result = s1.try_run("intention create -wait 30s dc:dc2/till '*'")
+    federation.cut_link("dc1", "dc2")
+
+    assert (result.status, result.stdout) == (0, "Created: dc:dc2/till => * (allow)\n")
+    assert result.output.endswith(EVERYWHERE)
+    assert "till" in _sources(t1)
+
+
+@starts_from(hub_and_branch)
+def test_a_cut_site_lacks_only_the_changes_that_concern_it(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("acl policy create -wait 30s -name first -rules 'operator = \"read\"'")
+    federation.cut_link("dc1", "dc2")
+
+    private = (
+        "acl policy create -wait 2s -name centre -valid-datacenter dc1 -rules 'acl = \"read\"'"
+    )
+    assert s1.run(private).endswith(EVERYWHERE)
+
+    result = s1.try_run("intention create -wait 2s dc:dc2/till '*'")
+    assert result.status == 2
+    assert "Arrived in 1 of 2 sites. Not yet: dc2.\nError: The change was made" in result.output
+    assert ("till" in _sources(s1), "till" in _sources(t1)) == (True, False)
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_only_the_flag_waits_for_a_site_that_is_known_to_be_away(federation: Federation) -> None:
+    s1, _ = federation.machines.values()
+    s1.run("machines grant -branch dc2 till")
+    federation.cut_link("dc1", "dc2")
+    federation.sleep(150)
+
+    began = federation.now
+    assert s1.run(DISCONNECT).endswith("1 of 2 sites. Not yet: dc2 (silent for 2 minutes).\n")
+    s1.run("federation site -often-offline dc2")
+    withdrawal = "machines withdraw -branch dc2 till"
+    assert s1.run(withdrawal).endswith("Not yet: dc2 (often offline).\n")
+    assert federation.now - began < 2
+    assert s1.try_run(f"{DISCONNECT} -wait 5s").status == 2
+    assert federation.now - began > 5
+
+    federation.heal()
+    assert s1.run(f"{DISCONNECT} -wait 2m").endswith(EVERYWHERE)
+    assert s1.run(f"{withdrawal} -wait 2m").endswith(EVERYWHERE)
+
+
+@starts_from(client_in_secondary)
+def test_a_weak_token_can_wait_but_learns_no_names(federation: Federation) -> None:
+    s1, _, c2 = federation.machines.values()
+    rules = 'service "web" { policy = "read", intentions = "write" }'
+    s1.put("/v1/acl/policy", {"Name": "web", "Rules": rules})
+    weak = s1.put("/v1/acl/token", {"Policies": [{"Name": "web"}]})["SecretID"]
+    federation.until(lambda: c2.http("GET", "/v1/acl/token/self", token=weak))
+    assert c2.run("intention create -wait 30s app web", token=weak).endswith(EVERYWHERE)
+
+    federation.cut_link("dc1", "dc2")
+    result = s1.try_run("intention delete -wait 1s app web", token=weak)
+    assert result.status == 2
+    assert "Arrived in 1 of 2 sites. Not yet: 1. Their names need" in result.output
+    assert "dc2" not in result.output
+    assert (
+        s1.http("GET", "/v1/operator/federation/arrival?kind=membership", token=weak).status == 403
+    )
+
+
+@starts_from(client_in_secondary)
+def test_a_token_can_wait_for_its_own_logout(federation: Federation) -> None:
+    s1, t1, _ = federation.machines.values()
+    key = ec.generate_private_key(ec.SECP256R1())
+    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
+    method = {"Name": "ci", "Type": "jwt", "TokenLocality": "global", "Config": config}
+    s1.put("/v1/acl/auth-method", method)
+    s1.put("/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"})
+    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
+    login = s1.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
+    secret = json.loads(login.body)["SecretID"]
+    federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
+
+    assert s1.run("logout -wait 30s", token=secret) == EVERYWHERE
+    assert not t1.http("GET", "/v1/acl/token/self", token=secret)
+
+
+@starts_from(client_in_secondary)
+def test_nothing_is_claimed_about_a_local_token(federation: Federation) -> None:
+    created = federation["c2"].try_run(
+        "acl token create -wait 30s -local -service-identity web -format json"
+    )
+    accessor = json.loads(created.stdout)["AccessorID"]
+    deleted = federation["c2"].run(f"acl token delete -wait 30s -id {accessor}")
+    for output in (created.output, deleted):
+        assert "Nothing to wait for" in output
+        assert "Arrived" not in output
+
+
+@starts_from(hub_and_branch)
+def test_a_branch_does_not_learn_what_other_sites_have(federation: Federation) -> None:
+    response = federation["t1"].http("GET", "/v1/operator/federation/arrival?kind=acl-tokens")
+    assert (response.status, b"dc2 is a branch" in response.body) == (403, True)
+
+
+@starts_from(one_server)
+def test_a_single_datacenter_gets_no_line_and_no_wait(federation: Federation) -> None:
+    began = federation.now
+    assert "sites" not in federation["s1"].run(DISCONNECT)
+    assert "sites" not in federation["s1"].run("intention create -wait 1m web db")
+    assert federation.now - began < 1
+
+
+@pytest.mark.slow
+@starts_from(hub_and_branch)
+def test_a_site_that_was_only_invited_is_not_awaited(federation: Federation) -> None:
+    federation["s1"].run("federation invite -branch dc3")
+    assert federation["s1"].run(f"{DISCONNECT} -wait 30s").endswith(EVERYWHERE)
+
+
+@pytest.mark.slow
+def test_the_wait_outlasts_the_leader_of_the_primary(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server", s2="server", s3="server", g1="gateway")
+    (t1,) = federation.add_datacenter("dc2", t1="server,gateway")
+    g1 = federation["g1"]
+    federation.cut_link("dc1", "dc2")
+    words = ["intention", "create", "-wait", "3m", "web", "db"]
+    command = g1.spawn(run_command(words, federation.token))
+    federation.sleep(10)
+    federation.leader("dc1").power_off()
+    federation.sleep(20)
+    assert not command.done()
+
+    federation.heal()
+    federation.until(command.done)
+    assert command.result().output.endswith(EVERYWHERE)
+    assert "web" in _sources(t1)
