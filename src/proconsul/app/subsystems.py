@@ -92,7 +92,9 @@ def subsystems(
         peers.reporter.subsystem(),
         branch_copies(context),
         replication(context, replicators),
-        synchronisation(context, replicators),
+        synchronisation(
+            context, replicators, network.router, federation.sites, federation.spreader.spread
+        ),
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.condition.subsystem(),
         federation.recovery.subsystem(),

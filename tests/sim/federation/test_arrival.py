@@ -60,6 +60,7 @@ def test_a_cut_site_lacks_only_the_changes_that_concern_it(federation: Federatio
 def test_only_the_flag_waits_for_a_site_that_is_known_to_be_away(federation: Federation) -> None:
     s1, _ = federation.machines.values()
     s1.run("machines grant -branch dc2 till")
+    federation.sleep(10)  # The primary pings the new site.
     federation.cut_link("dc1", "dc2")
     federation.sleep(150)
 

@@ -10,7 +10,7 @@ from proconsul.cli import arrival
 from proconsul.client import ApiError
 from proconsul.client.models import ArrivalReport
 from proconsul.config.goflags import parse
-from proconsul.interfaces.http.arrival import KINDS
+from proconsul.domain.federation.arrival import KINDS
 
 
 def test_the_line_stays_short_with_a_hundred_sites() -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.options import QueryOptions
 
 MEMBERSHIP = "membership"
-"""The `kind` of the membership record. All other kinds are values of `RowKind`."""
+ROW_KINDS = RowKind.ENTRIES, RowKind.INTENTIONS, RowKind.POLICIES, RowKind.ROLES, RowKind.TOKENS
+KINDS = (*ROW_KINDS, MEMBERSHIP)
+"""What a request may ask about: a kind of replicated rows, or the membership record."""
 
 
 class ArrivalRequest(QueryOptions, frozen=True):

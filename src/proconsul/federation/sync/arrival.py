@@ -17,6 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.arrival import (
     MEMBERSHIP,
+    ROW_KINDS,
     ArrivalReport,
     ArrivalRequest,
     PendingSite,
@@ -28,7 +29,7 @@ from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 
 RECHECK_S = 1.0
-"""No signal says that a datacenter has gone silent, or that this server has stopped leading."""
+"""No signal says that a datacenter has gone silent."""
 
 SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
 """Sends the membership record within a time limit in seconds."""
@@ -72,10 +73,9 @@ class Arrivals:
             raise PermissionDeniedError(
                 f"{context.datacenter} is a branch, and does not learn what other datacenters have"
             )
-        try:
-            return RowKind(request.kind)
-        except ValueError:
-            raise DomainError(f"unknown kind {request.kind[:64]!r}") from None
+        if request.kind not in ROW_KINDS:
+            raise DomainError(f"unknown kind {request.kind[:64]!r}")
+        return RowKind(request.kind)
 
     async def _follow(self, kind: RowKind, wait_s: float, *, awaits_all: bool) -> ArrivalReport:
         clock = asyncio.get_running_loop().time

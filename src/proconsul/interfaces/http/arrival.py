@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.federation.arrival import MEMBERSHIP, ArrivalRequest
-from proconsul.domain.federation.sync import RowKind
+from proconsul.domain.federation.arrival import KINDS, ArrivalRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-
-KINDS = (*RowKind, MEMBERSHIP)
 
 
 async def report(api: HttpApi, req: ApiRequest) -> Response:

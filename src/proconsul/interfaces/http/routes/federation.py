@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
-from proconsul.domain.federation.arrival import ArrivalReport
+from proconsul.domain.federation.arrival import KINDS, ArrivalReport
 from proconsul.domain.federation.confinement import Confinement
 from proconsul.domain.federation.promotion import PrimaryStatus, PromotionPlan
 from proconsul.interfaces.http import (
@@ -217,7 +217,7 @@ OPERATIONS = (
             "`acl:write`, and is the only one that a branch serves."
         ),
         parameters=[
-            QueryParameter("kind", str, f"One of `{'`, `'.join(arrival.KINDS)}`", is_required=True),
+            QueryParameter("kind", str, f"One of `{'`, `'.join(KINDS)}`", is_required=True),
             QueryParameter("wait", str, "The longest wait, such as `30s`. The default is none"),
             QueryParameter("all", PRESENCE, "Also waits for datacenters that are known to be away"),
         ],
