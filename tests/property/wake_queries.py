@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.domain.enrolment.token_claims import HeldToken
-from proconsul.domain.federation.sync import Changes
+from proconsul.domain.federation.sync import ChangesResponse
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.options import QueryMeta
 from proconsul.rpc import methods
@@ -27,7 +27,7 @@ BLOCKING = [
     if method.is_read
     and QueryMeta in getattr(method.response, "__mro__", ())
     and method is not methods.INTERNAL_LINKS  # It reports connections, and not the store.
-    and method.response is not Changes  # It waits for another tag, and not for an index.
+    and method.response is not ChangesResponse  # It waits for another tag, and not for an index.
     and method not in NEVER_BLOCK | ONLY_FOR_BRANCHES
 ]
 

@@ -28,6 +28,7 @@ from proconsul.federation.primary.following import replication
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.sync.endpoints import synchronisation
+from proconsul.federation.sync.publisher import ChangePublisher
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.ca.handover import PROPAGATION_S
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -91,7 +92,8 @@ class Datacenter(ServerInMemory):
             federation_states(context, context, FederationStateAntiEntropy(context), None),
         ]
         self.loops = {kind: loop for s in self._subsystems for kind, loop in s.replicators.items()}
-        self._sync = synchronisation(context, self.loops)
+        self.publisher = ChangePublisher(context)
+        self._sync = synchronisation(context, self.loops, self.publisher)
         serving = [*self._subsystems, self.subsystems["operator"], self._sync]
         serving.append(replication(context, self.loops))
         table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)

@@ -35,7 +35,9 @@ from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
 from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.service_names import ServiceNames
+from proconsul.federation.sync.arrival import arrival
 from proconsul.federation.sync.endpoints import synchronisation
+from proconsul.federation.sync.publisher import ChangePublisher
 from proconsul.federation.transport.links import link_reports
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.config_entries.endpoints import config_entries
@@ -74,6 +76,7 @@ def subsystems(
     network = cluster.network
     core = _core_subsystems(consensus, cluster, federation, peers, state)
     replicators = replicators_of(core)
+    publisher = ChangePublisher(context)
     relay = ReportRelay(context, network.router, cluster.routes)
     return [
         _promotion(consensus, cluster, federation, replicators),
@@ -92,9 +95,8 @@ def subsystems(
         peers.reporter.subsystem(),
         branch_copies(context),
         replication(context, replicators),
-        synchronisation(
-            context, replicators, network.router, federation.sites, federation.spreader.spread
-        ),
+        synchronisation(context, replicators, publisher),
+        arrival(context, network.router, federation.sites, publisher, federation.spreader.spread),
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.condition.subsystem(),
         federation.recovery.subsystem(),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, decode, encode
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.kv.types import DirEntry
 from proconsul.federation.sync import history, transfer
@@ -52,7 +52,7 @@ class Primary:
         for prefix, keys in self._histories.items():
             keys.advance(run_to_completion(keys.tree.updated(self.rows.part(prefix))))
 
-    async def ask(self, request: ChangesRequest) -> Changes:
+    async def ask(self, request: ChangesRequest) -> ChangesResponse:
         self.between()
         self.change(0)
         named = {row.prefix: row for row in decode(encode(request.known), list[KnownRows])}
@@ -65,7 +65,7 @@ class Primary:
             for prefix, keys in self._histories.items()
         ]
         self.sent_rows += sum(len(changes.rows or ()) for changes in shares)
-        return decode(encode(Changes(tag="new", shares=shares)), Changes)
+        return decode(encode(ChangesResponse(tag="new", shares=shares)), ChangesResponse)
 
 
 def contents(rows: SortedRows[DirEntry]) -> dict[str, tuple[int, bytes]]:
@@ -145,8 +145,8 @@ async def test_only_the_rows_that_differ_travel(restarts: bool) -> None:
     ],
 )
 async def test_a_response_that_cannot_be_right_fails(changes: TreeChanges, error: str) -> None:
-    async def ask(_request: ChangesRequest) -> Changes:
-        return Changes(tag="new", shares=[changes])
+    async def ask(_request: ChangesRequest) -> ChangesResponse:
+        return ChangesResponse(tag="new", shares=[changes])
 
     with pytest.raises(DomainError, match=error):
         await transfer_from(SortedRows()).run(ask, {}, "")

@@ -88,7 +88,7 @@ class TreeChanges(GoStruct, frozen=True, gc=False):
     """The digests of all buckets, if these changes are not complete."""
 
 
-class Changes(QueryMeta, frozen=True, gc=False):
+class ChangesResponse(QueryMeta, frozen=True, gc=False):
     """All trees that the caller gets, at one moment. `shares` is empty if the request had this `tag`."""
 
     tag: str = ""

@@ -16,7 +16,7 @@ from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.roles import ROLES
-from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys.obstacles import (
@@ -141,7 +141,7 @@ class Copies:
         self._local[prefix] = tree = await run_steps(tree.updated(rows), internal=True)
         return tree
 
-    async def fetch(self, min_index: int, token: str) -> tuple[int, Changes | None]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, ChangesResponse | None]:
         """Receives the primary's keys. Returns None in place of the response if nothing has changed."""
         context = self._context
         await self._settle()
@@ -157,7 +157,9 @@ class Copies:
         response = await self._transfer.run(partial(self._request, min_index, token), stored, tag)
         return response.index, None if response.tag == tag else response
 
-    async def _request(self, min_index: int, token: str, request: ChangesRequest) -> Changes:
+    async def _request(
+        self, min_index: int, token: str, request: ChangesRequest
+    ) -> ChangesResponse:
         request = replace(
             request,
             token=token,
@@ -171,9 +173,9 @@ class Copies:
             if self._entries():
                 raise
             # The primary was downgraded after the sharing ended.
-            return Changes(tag="none")
+            return ChangesResponse(tag="none")
 
-    async def commit(self, rows: Changes, last_index: int, progress: RoundProgress) -> None:
+    async def commit(self, rows: ChangesResponse, last_index: int, progress: RoundProgress) -> None:
         """Makes all copies equal to the response in one step, so that each transaction appears whole."""
         context = self._context
         shares = {changes.share.prefix: changes for changes in rows.shares or ()}

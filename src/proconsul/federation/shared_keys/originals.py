@@ -19,8 +19,8 @@ from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.domain.federation.sync import (
     HASH_BYTES,
-    Changes,
     ChangesRequest,
+    ChangesResponse,
     KnownRows,
     TreeChanges,
 )
@@ -115,7 +115,7 @@ class Originals:
             self._watch = None
             self._feed.reset()
 
-    async def changes(self, request: ChangesRequest, call: Call) -> Changes:
+    async def changes(self, request: ChangesRequest, call: Call) -> ChangesResponse:
         """`KVS.SharedChanges`. It is denied rather than filtered, so a missing prefix is no longer shared."""
         context = self._context
         if not call.branch:

@@ -15,7 +15,7 @@ from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.base import bytes_of, encode
 from proconsul.domain.federation.sync import RowKind
 from proconsul.federation.sync.acl_rows import decode_acl, id_of, live_value
-from proconsul.federation.sync.plan import Command, Difference, Plan
+from proconsul.federation.sync.plan import Plan, PlannedCommand, TreeDifference
 from proconsul.server.acl.machine_tokens import return_lost
 from proconsul.server.acl.replicated import (
     ReplicatedKind,
@@ -44,7 +44,7 @@ class AclPlanner:
         self._returned: set[str] = set()
         """The tokens that the primary has just taken back. If it still lacks one, it is deleted here."""
 
-    async def prepare(self, difference: Difference, token: str) -> bool:
+    async def prepare(self, difference: TreeDifference, token: str) -> bool:
         """Offers the primary the tokens of machines that it has lost (ADR 20)."""
         received = difference.received.get(RowKind.TOKENS)
         keys = (
@@ -56,7 +56,7 @@ class AclPlanner:
         self._returned = lost if is_taken else set()
         return not is_taken
 
-    def plan(self, difference: Difference) -> Steps[Plan]:
+    def plan(self, difference: TreeDifference) -> Steps[Plan]:
         plan = Plan()
         for kind, replicated in self._kinds.items():
             gone = []
@@ -73,7 +73,7 @@ class AclPlanner:
             _write(plan, replicated, [*replicated.displaced(rows), *rows])
         return plan
 
-    def plan_urgent(self, difference: Difference) -> Steps[Plan]:
+    def plan_urgent(self, difference: TreeDifference) -> Steps[Plan]:
         ended = []
         for key in difference.keys(RowKind.LIVE_TOKENS):
             accessor = key.removeprefix(RowKind.LIVE_TOKENS.prefix)
@@ -88,7 +88,7 @@ class AclPlanner:
     def problems(self, _plan: Plan, _log: logging.Logger) -> list[str]:
         return []
 
-    def _has_ended(self, token: t.ACLToken, difference: Difference) -> bool:
+    def _has_ended(self, token: t.ACLToken, difference: TreeDifference) -> bool:
         """Returns True if the primary has deleted a token, perhaps after the state that is being received.
 
         A valid token of a machine may only be lost. Deleting one revokes it in the membership record.
@@ -103,10 +103,12 @@ class AclPlanner:
 def _delete(plan: Plan, kind: ReplicatedKind, ids: list[str]) -> None:
     deletable = [row_id for row_id in ids if row_id not in _BUILT_IN]
     for some in batched(deletable, BATCH_DELETES_MAX):
-        plan.commands.append(Command(*kind.deletion(some), f"the deletion of ACL {kind.plural}"))
+        plan.commands.append(
+            PlannedCommand(*kind.deletion(some), f"the deletion of ACL {kind.plural}")
+        )
     plan.deleted += deletable
 
 
 def _write(plan: Plan, kind: ReplicatedKind, rows: list[Any]) -> None:
     for some in batches(rows, lambda row: len(encode(row))):
-        plan.commands.append(Command(*kind.upsert(some), f"ACL {kind.plural}"))
+        plan.commands.append(PlannedCommand(*kind.upsert(some), f"ACL {kind.plural}"))

@@ -20,7 +20,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_changes import may_revoke
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.kv.sharing import SharedRow
-from proconsul.federation.sync.branch_rows import WithSecret, branch_copies
+from proconsul.federation.sync.branch_rows import WithSecret, branch_values
 from proconsul.federation.sync.source import EncodedRow, mirror_changes
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.server.context import ServerContext
@@ -175,7 +175,7 @@ class AclReader:
         is_policy = kind is RowKind.POLICIES
         copy = BranchAcls.policy if is_policy else BranchAcls.role
         named = row.datacenters or () if is_policy else self._view("").scopes(row)
-        copies = branch_copies(
+        copies = branch_values(
             lambda branch: _encoded(copy(self._view(branch), row)), branches.intersection(named)
         )
         return encoded._replace(for_branches=copies)
@@ -192,12 +192,12 @@ class AclReader:
         live = live._replace(value=created)
         if branches := self._branches():
             named = branches & self._view("").scopes(token)
-            copies = branch_copies(
+            copies = branch_values(
                 lambda branch: _encoded(self._view(branch).token(token)), named, token.secret_id
             )
             whole = whole._replace(for_branches=copies)
             if copies:
-                exists = branch_copies(
+                exists = branch_values(
                     lambda branch: copies.named.get(branch, copies.usual) and created, named
                 )
                 live = live._replace(for_branches=exists)

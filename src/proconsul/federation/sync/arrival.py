@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -23,10 +24,13 @@ from proconsul.domain.federation.arrival import (
     PendingSite,
 )
 from proconsul.domain.federation.sync import RowKind
-from proconsul.federation.sync.publisher import Progress, Publisher
+from proconsul.enrolment.issuer import to_issuer
+from proconsul.federation.sync.publisher import ChangePublisher, SiteProgress
 from proconsul.federation.transport.sites import SiteRoster
-from proconsul.rpc.table import Call
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
 
 RECHECK_S = 1.0
 """No signal says that a datacenter has gone silent."""
@@ -35,7 +39,7 @@ SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
 """Sends the membership record within a time limit in seconds."""
 
 
-class Arrivals:
+class _Arrivals:
     """The handler. It runs on the primary's leader, or on that of a branch for a caller there."""
 
     def __init__(
@@ -43,7 +47,7 @@ class Arrivals:
         context: ServerContext,
         router: Router,
         sites: SiteRoster,
-        publisher: Publisher,
+        publisher: ChangePublisher,
         spread_record: SpreadRecord,
     ) -> None:
         self._context = context
@@ -88,7 +92,7 @@ class Arrivals:
             pending = []
             for name in lacking:
                 progress = await self._publisher.progress(name, mark)
-                if progress is not Progress.ARRIVED:
+                if progress is not SiteProgress.ARRIVED:
                     pending.append(self._describe(name, progress, kind))
             is_awaited = any(
                 not site.final and (awaits_all or not site.stalled) for site in pending
@@ -98,16 +102,16 @@ class Arrivals:
             lacking = [site.datacenter for site in pending]
             await self._publisher.progressed.wait(min(RECHECK_S, deadline - clock()))
 
-    def _describe(self, name: str, progress: Progress, kind: RowKind) -> PendingSite:
-        if progress is Progress.NOT_COPIED:
+    def _describe(self, name: str, progress: SiteProgress, kind: RowKind) -> PendingSite:
+        if progress is SiteProgress.NOT_COPIED:
             return PendingSite(name, f"does not replicate {kind}", unknown=True, final=True)
-        if progress is Progress.INCOMPLETE:
+        if progress is SiteProgress.INCOMPLETE:
             return PendingSite(name, "cannot store all of it", stalled=True)
-        if progress is Progress.UNREPORTED and (program := self._older_program(name)):
+        if progress is SiteProgress.UNREPORTED and (program := self._older_program(name)):
             return PendingSite(name, f"runs {program}", unknown=True, final=True)
         if absence := self._sites.absence(name):
             return PendingSite(name, absence, stalled=True)
-        if progress is Progress.UNREPORTED:
+        if progress is SiteProgress.UNREPORTED:
             return PendingSite(name, "has not reported", unknown=True)
         return PendingSite(name)
 
@@ -119,3 +123,16 @@ class Arrivals:
         ):
             return None
         return "an older release" if any(server.is_proconsul for server in servers) else "Consul"
+
+
+def arrival(
+    context: ServerContext,
+    router: Router,
+    sites: SiteRoster,
+    publisher: ChangePublisher,
+    spread_record: SpreadRecord,
+) -> Subsystem:
+    """Returns the subsystem with `Federation.Arrival`."""
+    report = _Arrivals(context, router, sites, publisher, spread_record).report
+    route = partial(to_issuer, context)
+    return Subsystem([Endpoint(methods.FEDERATION_ARRIVAL, Cost.ROWS, report, route)])

@@ -28,7 +28,7 @@ class WithSecret(GoStruct, frozen=True, gc=False):
     """The encoded token without its secret."""
 
 
-class BranchCopies(NamedTuple):
+class BranchValues(NamedTuple):
     """The values that branches get of one row. None means that a branch does not get the row."""
 
     usual: bytes | None
@@ -38,22 +38,22 @@ class BranchCopies(NamedTuple):
     """The real secret, if the row is a token. It never leaves the primary."""
 
 
-def branch_copies(
+def branch_values(
     copy: Callable[[str], bytes | None], named: Iterable[str], secret: str | None = None
-) -> BranchCopies | None:
+) -> BranchValues | None:
     """Returns the results of `copy(branch)`, or None if no branch gets the row.
 
     `named` must include each branch for which the result differs from that for `UNNAMED`.
     """
     usual = copy(UNNAMED)
     others = {branch: value for branch in named if (value := copy(branch)) != usual}
-    return None if usual is None and not others else BranchCopies(usual, others, secret)
+    return None if usual is None and not others else BranchValues(usual, others, secret)
 
 
 class BranchRows(NamedTuple):
     """The `RowTable` of one branch."""
 
-    copies: SortedRows[BranchCopies]
+    copies: SortedRows[BranchValues]
     branch: str
     incarnation: int
 
@@ -71,7 +71,7 @@ class BranchRows(NamedTuple):
             if old != new:
                 yield key, old, new
 
-    def _row(self, key: str, copies: BranchCopies | None) -> SharedRow | None:
+    def _row(self, key: str, copies: BranchValues | None) -> SharedRow | None:
         if copies is None or (value := copies.named.get(self.branch, copies.usual)) is None:
             return None
         if copies.secret is not None:

@@ -38,7 +38,7 @@ from proconsul.federation.sync.config_rows import (
     key_parts,
     row_key,
 )
-from proconsul.federation.sync.plan import Command, Difference, Plan
+from proconsul.federation.sync.plan import Plan, PlannedCommand, TreeDifference
 from proconsul.federation.sync.tree import StoredTree
 from proconsul.mesh.config_entries.own_protocols import overridden, override_warning
 from proconsul.mesh.config_entries.replication import unsupported_message, warn_of_exports
@@ -62,15 +62,15 @@ class ConfigPlanner:
         self._context = context
         self._reader = reader
 
-    async def prepare(self, difference: Difference, _token: str) -> bool:
+    async def prepare(self, difference: TreeDifference, _token: str) -> bool:
         """Follows the primary's migration of intentions, which changes no decision."""
         received = difference.received.get(RowKind.INTENTIONS)
         if received and MIGRATED in received.rows:
             await migrate(self._context)
         return True
 
-    def plan(self, difference: Difference) -> Steps[Plan]:
-        changes = _Changes(self._context, difference)
+    def plan(self, difference: TreeDifference) -> Steps[Plan]:
+        changes = _PlanBuilder(self._context, difference)
         yield from changes.add_entries()
         if RowKind.INTENTIONS in difference.received:
             yield from changes.add_intentions()
@@ -78,7 +78,7 @@ class ConfigPlanner:
         yield from changes.add_directories()
         return changes.plan
 
-    def plan_urgent(self, _difference: Difference) -> Steps[Plan]:
+    def plan_urgent(self, _difference: TreeDifference) -> Steps[Plan]:
         yield
         return Plan()
 
@@ -92,7 +92,7 @@ class ConfigPlanner:
         return messages
 
 
-def _rank(command: Command) -> int:
+def _rank(command: PlannedCommand) -> int:
     """Intentions are deleted first, because two of them could not exchange their services otherwise."""
     request = command.request
     if command.type is MessageType.INTENTION:
@@ -100,10 +100,10 @@ def _rank(command: Command) -> int:
     return change_rank(request.op, request.entry.KIND)
 
 
-class _Changes:
+class _PlanBuilder:
     """Builds the plan of one round."""
 
-    def __init__(self, context: ServerContext, difference: Difference) -> None:
+    def __init__(self, context: ServerContext, difference: TreeDifference) -> None:
         self._context = context
         self._tables = context.store.tables
         self._difference = difference
@@ -118,14 +118,14 @@ class _Changes:
     def _write(self, entry: c.ConfigEntry) -> None:
         request = ConfigEntryRequest(c.UPSERT, self._context.datacenter, entry)
         subject = f"{entry.KIND}/{entry.name}"
-        self.plan.commands.append(Command(MessageType.CONFIG_ENTRY, request, subject))
+        self.plan.commands.append(PlannedCommand(MessageType.CONFIG_ENTRY, request, subject))
 
     def _delete(self, key: EntryKey) -> None:
         stored = self._tables.config_entries.get(key)
         entry = to_delete(key[0], stored.name if stored else key[1], 0).normalize()
         request = ConfigEntryRequest(c.DELETE, self._context.datacenter, entry)
         subject = f"{key[0]}/{entry.name}"
-        self.plan.commands.append(Command(MessageType.CONFIG_ENTRY, request, subject))
+        self.plan.commands.append(PlannedCommand(MessageType.CONFIG_ENTRY, request, subject))
         self.plan.deleted.append(subject)
 
     def add_entries(self) -> Steps[None]:
@@ -181,13 +181,13 @@ class _Changes:
         old, new = (_intention(trees[RowKind.INTENTIONS], key) for trees in self._difference)
         if old and not (new and (new.sides, new.raw_created_at) == (old.sides, old.raw_created_at)):
             request = ixn.IntentionRequest(op=ixn.DELETE, intention=ixn.Intention(id=old.id))
-            self.plan.commands.append(Command(MessageType.INTENTION, request, old.summary))
+            self.plan.commands.append(PlannedCommand(MessageType.INTENTION, request, old.summary))
             self.plan.deleted.append(
                 f"{old.source_name} => {old.destination_name} ({old.action or 'permissions'})"
             )
         if new:
             request = ixn.IntentionRequest(op=ixn.UPDATE, intention=new)
-            self.plan.commands.append(Command(MessageType.INTENTION, request, new.summary))
+            self.plan.commands.append(PlannedCommand(MessageType.INTENTION, request, new.summary))
 
     def _change_entry(self, destination: str) -> None:
         key = c.SERVICE_INTENTIONS, destination
@@ -226,7 +226,7 @@ class _Changes:
                 record = replace(record, claims=tuple(decode(row, EntryClaim) for row in values))
             request = records.command(DIRECTORIES.key(directory), DIRECTORIES.encode(record))
             subject = f"the record of the directory {directory}"
-            self.plan.commands.append(Command(MessageType.CONNECT_CA, request, subject))
+            self.plan.commands.append(PlannedCommand(MessageType.CONNECT_CA, request, subject))
             yield
 
 

@@ -42,7 +42,7 @@ from proconsul.domain.mesh.config_entries.opaque import (
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.federation.sync.branch_rows import BranchCopies, branch_copies
+from proconsul.federation.sync.branch_rows import BranchValues, branch_values
 from proconsul.federation.sync.source import EncodedRow, mirror_changes
 from proconsul.mesh.config_entries.transition import content
 from proconsul.server.context import ServerContext
@@ -173,7 +173,7 @@ class ConfigReader:
     def _note_format(self) -> None:
         row = EncodedRow(RowKind.INTENTIONS, MIGRATED)
         if self._is_migrated:
-            row = row._replace(value=b"", for_branches=BranchCopies(b"", {}))
+            row = row._replace(value=b"", for_branches=BranchValues(b"", {}))
         self._note(row)
 
     def _collect_entries(
@@ -221,9 +221,9 @@ class ConfigReader:
         self._note_unsupported(key, entry.name if entry else "", problems)
         copies = None
         if self._branches and (placeholder := self._placeholders.get(key)):
-            copies = BranchCopies(encode_entry(placeholder), {})
+            copies = BranchValues(encode_entry(placeholder), {})
         elif self._branches and entry is not None:
-            copies = branch_copies(
+            copies = branch_values(
                 lambda branch: encode_entry(entry_for(entry, branch, self._branches)),
                 distinguished(entry, self._branches),
             )
@@ -238,7 +238,7 @@ class ConfigReader:
         def encoded() -> EncodedRow:
             copies = None
             if self._branches:
-                copies = BranchCopies(_encode_intention(intention_for(row)), {})
+                copies = BranchValues(_encode_intention(intention_for(row)), {})
             return EncodedRow(RowKind.INTENTIONS, key, _encode_intention(row), copies)
 
         key = _intention_key(row)

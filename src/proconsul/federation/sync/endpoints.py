@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 
-from proconsul.cluster.router import Router
 from proconsul.domain.federation.sync import RowKind
-from proconsul.enrolment.issuer import to_issuer
 from proconsul.federation.sync.acl_plan import AclPlanner
 from proconsul.federation.sync.acl_rows import ACL_TABLES, AclReader
-from proconsul.federation.sync.arrival import Arrivals, SpreadRecord
 from proconsul.federation.sync.config_plan import ConfigPlanner
 from proconsul.federation.sync.config_rows import ConfigReader
 from proconsul.federation.sync.follower import Follower
-from proconsul.federation.sync.publisher import CONFIG_KINDS, Publisher
+from proconsul.federation.sync.publisher import CONFIG_KINDS, ChangePublisher
 from proconsul.federation.sync.replica import UnitReplica
 from proconsul.federation.sync.source import UnitSource
-from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Cost, Endpoint
 from proconsul.server.context import ServerContext
@@ -26,22 +21,11 @@ from proconsul.server.subsystem import Subsystem, Work
 
 
 def synchronisation(
-    context: ServerContext,
-    replicators: Mapping[str, Replicator],
-    router: Router,
-    sites: SiteRoster,
-    spread_record: SpreadRecord,
+    context: ServerContext, replicators: Mapping[str, Replicator], publisher: ChangePublisher
 ) -> Subsystem:
     """Returns the subsystem. `replicators` has those for the lists of each kind that this site copies."""
-    publisher = Publisher(context)
-    arrivals = Arrivals(context, router, sites, publisher, spread_record)
     return Subsystem(
-        [
-            Endpoint(methods.REPLICATION_CHANGES, Cost.ROWS, publisher.changes),
-            Endpoint(
-                methods.FEDERATION_ARRIVAL, Cost.ROWS, arrivals.report, partial(to_issuer, context)
-            ),
-        ],
+        [Endpoint(methods.REPLICATION_CHANGES, Cost.ROWS, publisher.changes)],
         primary_routines={"publisher": publisher.follow},
         secondary_routines=_followers(context, replicators),
     )

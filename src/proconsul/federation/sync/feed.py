@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.federation.sync.history import ResponseCapacity, RowHistory
 from proconsul.federation.sync.tree import RowTree
 from proconsul.rpc.blocking import wait_s
@@ -94,7 +94,7 @@ class Feed:
 
     async def respond(
         self, site: str, request: ChangesRequest, present: Callable[[], Awaitable[Offer]]
-    ) -> Changes:
+    ) -> ChangesResponse:
         """Returns the response for a site. `present()` returns its offer of the present state.
 
         Raises the errors of `present`, and `WireError`.
@@ -110,11 +110,11 @@ class Feed:
         elif request.tag and offer.tag != request.tag and self._quiet_s:
             offer = await self._after_burst(offer, present)
         if offer.tag == request.tag:
-            return with_meta(context, Changes(tag=offer.tag), offer.index)
+            return with_meta(context, ChangesResponse(tag=offer.tag), offer.index)
         self._unpin(site)
         self._sent[site] = offer, asyncio.get_running_loop().call_later(PIN_S, self._unpin, site)
         shares = self.changes_of(offer.trees, request)
-        return with_meta(context, Changes(tag=offer.tag, shares=shares), offer.index)
+        return with_meta(context, ChangesResponse(tag=offer.tag, shares=shares), offer.index)
 
     def changes_of(
         self, trees: Sequence[OfferedTree], request: ChangesRequest

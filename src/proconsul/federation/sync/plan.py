@@ -24,7 +24,7 @@ from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 
 
-class Difference(NamedTuple):
+class TreeDifference(NamedTuple):
     """A site's own trees and the received ones, for the kinds that the last response had."""
 
     local: Mapping[RowKind, StoredTree]
@@ -37,7 +37,7 @@ class Difference(NamedTuple):
         return sorted(self.local[kind].differing_keys(self.received[kind]))
 
 
-class Command(NamedTuple):
+class PlannedCommand(NamedTuple):
     """An ordinary command of the log."""
 
     type: MessageType
@@ -50,7 +50,7 @@ class Plan:
     """What one round changes."""
 
     def __init__(self) -> None:
-        self.commands: list[Command] = []
+        self.commands: list[PlannedCommand] = []
         self.deleted: list[str] = []
         """The names of the rows that it deletes, for the log."""
         self.denials: list[str] = []
@@ -61,20 +61,20 @@ class Plan:
 class UnitPlanner(Protocol):
     """Decides how a site stores the rows of one unit."""
 
-    async def prepare(self, difference: Difference, token: str) -> bool:
+    async def prepare(self, difference: TreeDifference, token: str) -> bool:
         """Does what has to precede a commit. Returns False if that has changed the primary's state."""
 
-    def plan(self, difference: Difference) -> Steps[Plan]:
+    def plan(self, difference: TreeDifference) -> Steps[Plan]:
         """Returns the commands for a complete state. Raises `WireError`."""
 
-    def plan_urgent(self, difference: Difference) -> Steps[Plan]:
+    def plan_urgent(self, difference: TreeDifference) -> Steps[Plan]:
         """Returns the commands that must not wait for the rest of an incomplete state."""
 
     def problems(self, plan: Plan, log: logging.Logger) -> list[str]:
         """Returns an error message for each reason why committed rows lack some of their effect."""
 
 
-async def commit_alone(context: ServerContext, command: Command) -> bool:
+async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
     """Proposes one command in the form that every release reads. Returns False if the state refuses it.
 
     Most changes are of one row, so they leave no guard in the log that could stop a downgrade (ADR 35).
@@ -89,7 +89,7 @@ async def commit_alone(context: ServerContext, command: Command) -> bool:
     return True
 
 
-async def commit_batch(context: ServerContext, commands: list[Command]) -> list[str]:
+async def commit_batch(context: ServerContext, commands: list[PlannedCommand]) -> list[str]:
     """Applies the commands at once. Returns why some were left out. Raises Raft's errors and `StateError`."""
     parts, included, refusals = await run_steps(_parts(context, commands), internal=True)
     if included:
@@ -99,8 +99,8 @@ async def commit_batch(context: ServerContext, commands: list[Command]) -> list[
 
 
 def _parts(
-    context: ServerContext, commands: list[Command]
-) -> Steps[tuple[list[BatchPart], list[Command], list[str]]]:
+    context: ServerContext, commands: list[PlannedCommand]
+) -> Steps[tuple[list[BatchPart], list[PlannedCommand], list[str]]]:
     """Returns the parts, the commands in them, and why the others cannot be proposed."""
     groups: list[list[Raw]] = [[]]
     included = []

@@ -24,7 +24,7 @@ from proconsul.domain.base import is_nil
 from proconsul.domain.errors import DomainError, NoLeaderError, PermissionDeniedError
 from proconsul.domain.federation.sync import (
     HASH_BYTES,
-    Changes,
+    ChangesResponse,
     RowKind,
     TreeChanges,
     UnitChangesRequest,
@@ -64,7 +64,7 @@ _MAY_READ: Mapping[RowKind, Callable[[Authorizer], bool]] = {
 """What a full member's token needs. It gets all rows of a kind or none, so a missing row was deleted."""
 
 
-class Progress(Enum):
+class SiteProgress(Enum):
     """What the primary knows about a change in one site."""
 
     ARRIVED = auto()
@@ -93,10 +93,15 @@ class _Position(Struct):
     is_incomplete: bool
     sequence: int = 0
     """The latest state of which it is known to have its view."""
+    compared: int = 0
+    """The latest state with which it was compared. It is at least `sequence`."""
 
     def note(self, offer: Offer | None) -> None:
         """Advances to the state of an offer, if the site has stored exactly that."""
-        if offer and [row.tree.digest for row in offer.trees] == list(self.stored.values()):
+        if offer is None:
+            return
+        self.compared = max(self.compared, offer.sequence)
+        if [row.tree.digest for row in offer.trees] == list(self.stored.values()):
             self.sequence = max(self.sequence, offer.sequence)
 
 
@@ -198,14 +203,14 @@ def _site(context: ServerContext, name: str) -> _Site:
 
 
 class Mark(NamedTuple):
-    """A state of the primary, for `Publisher.progress`."""
+    """A state of the primary, for `ChangePublisher.progress`."""
 
     kind: RowKind
     unit: _Unit
     sequence: int
 
 
-class Publisher:
+class ChangePublisher:
     """Serves `Replication.Changes` on the primary's leader."""
 
     def __init__(self, context: ServerContext) -> None:
@@ -241,7 +246,7 @@ class Publisher:
             self._config, self._acls = self._new_units()
             self.progressed.fire()
 
-    async def changes(self, request: UnitChangesRequest, call: Call) -> Changes:
+    async def changes(self, request: UnitChangesRequest, call: Call) -> ChangesResponse:
         """`Replication.Changes`. A site that cannot get all rows of a kind is told to use lists."""
         context = self._context
         if request.require_consistent:
@@ -251,9 +256,9 @@ class Publisher:
         if site.is_branch != bool(call.branch):
             raise PermissionDeniedError(f"{site.name} is not known here in the role that it has")
         if refusal := self._refusal(request, kinds, call):
-            return Changes(refusal=refusal.reason)
+            return ChangesResponse(refusal=refusal.reason)
         if not request.known:
-            return Changes()
+            return ChangesResponse()
         unit = self._unit_of(kinds[0])
         position = self._note_position(unit, site, request, kinds)
 
@@ -297,7 +302,7 @@ class Publisher:
         position = _Position(stored, request.is_incomplete)
         earlier = unit.positions.get(site)
         if earlier and earlier.stored == stored:
-            position.sequence = earlier.sequence
+            position.sequence = position.compared = earlier.sequence
         position.note(unit.feed.last_sent(site.name))  # Under constant writes, it is never current.
         unit.positions[site] = position
         self.progressed.fire()
@@ -309,20 +314,20 @@ class Publisher:
         unit = self._unit_of(kind)
         return Mark(kind, unit, (await unit.refresh()).sequence)
 
-    async def progress(self, site: str, mark: Mark) -> Progress:
+    async def progress(self, site: str, mark: Mark) -> SiteProgress:
         """Returns whether a site has its view of a marked state. Raises `ProconsulError` in a later term."""
         key = _site(self._context, site)
         if mark.unit.has_ended:
             raise NoLeaderError
         if (position := mark.unit.positions.get(key)) is None:
-            return Progress.UNREPORTED
+            return SiteProgress.UNREPORTED
         if mark.kind not in position.stored:
-            return Progress.NOT_COPIED
-        if position.sequence < mark.sequence:
+            return SiteProgress.NOT_COPIED
+        if position.compared < mark.sequence:
             position.note(await mark.unit.offer(key, list(position.stored)))
         if position.sequence < mark.sequence:
-            return Progress.BEHIND
-        return Progress.INCOMPLETE if position.is_incomplete else Progress.ARRIVED
+            return SiteProgress.BEHIND
+        return SiteProgress.INCOMPLETE if position.is_incomplete else SiteProgress.ARRIVED
 
 
 def _kinds_of(request: UnitChangesRequest) -> list[RowKind]:

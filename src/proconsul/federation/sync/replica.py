@@ -15,13 +15,19 @@ from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.domain.federation.sync import (
-    Changes,
     ChangesRequest,
+    ChangesResponse,
     KnownRows,
     RowKind,
     UnitChangesRequest,
 )
-from proconsul.federation.sync.plan import Difference, Plan, UnitPlanner, commit_alone, commit_batch
+from proconsul.federation.sync.plan import (
+    Plan,
+    TreeDifference,
+    UnitPlanner,
+    commit_alone,
+    commit_batch,
+)
 from proconsul.federation.sync.source import UnitSource
 from proconsul.federation.sync.transfer import Transfer
 from proconsul.federation.sync.tree import StoredTree, empty_tree
@@ -63,7 +69,7 @@ def require_no_obstacle(context: ServerContext) -> None:
 
 async def call_primary(
     context: ServerContext, kinds: Sequence[RowKind], request: UnitChangesRequest
-) -> Changes:
+) -> ChangesResponse:
     """Completes and sends a request. Raises `ListsNeededError`, `ProconsulError` or `TimeoutError`."""
     require_no_obstacle(context)
     request = replace(
@@ -98,7 +104,7 @@ class UnitReplica:
         self._local: dict[RowKind, StoredTree] = {}
         self._transfer = Transfer(self._local_tree)
         self._token = ""
-        self._unfinished: Changes | None = None
+        self._unfinished: ChangesResponse | None = None
         """The last response, if the transfer was only interrupted for an urgent commit."""
         self._tag = ""
         """The tag of the last state that was committed."""
@@ -124,12 +130,12 @@ class UnitReplica:
             f"the primary sent rows under {go_quote(prefix)}, which we did not request"
         )
 
-    async def _difference(self) -> Difference:
+    async def _difference(self) -> TreeDifference:
         trees = self._transfer.trees
         received = {kind: trees[kind.prefix] for kind in RowKind if kind.prefix in trees}
-        return Difference(await self._local_trees(list(received)), received)
+        return TreeDifference(await self._local_trees(list(received)), received)
 
-    async def fetch(self, min_index: int, token: str) -> tuple[int, Changes | None]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, ChangesResponse | None]:
         """Receives the primary's rows. Returns None in place of the response if there is nothing to do."""
         self._token = token
         resume = self._unfinished
@@ -146,7 +152,7 @@ class UnitReplica:
             return response.index, None
         return response.index, response
 
-    async def _call(self, min_index: int, request: ChangesRequest) -> Changes:
+    async def _call(self, min_index: int, request: ChangesRequest) -> ChangesResponse:
         whole = UnitChangesRequest(
             token=self._token,
             min_query_index=min_index if request.tag else 0,
@@ -166,7 +172,7 @@ class UnitReplica:
     async def _is_urgent(self) -> bool:
         return bool((await self._urgent_plan()).commands)
 
-    async def commit(self, rows: Changes, last_index: int, progress: RoundProgress) -> None:
+    async def commit(self, rows: ChangesResponse, last_index: int, progress: RoundProgress) -> None:
         """Commits the urgent changes, and then the whole state if it is complete.
 
         Raises `IncompleteCopyError` if some rows lack their effect, which delays no later change.

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.kv.sharing import SharedRow
-from proconsul.federation.sync.branch_rows import BranchCopies
+from proconsul.federation.sync.branch_rows import BranchValues
 from proconsul.runtime.scheduler import run_steps
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
@@ -34,7 +34,7 @@ class EncodedRow(NamedTuple):
     key: str
     value: bytes | None = None
     """The copy for full members."""
-    for_branches: BranchCopies | None = None
+    for_branches: BranchValues | None = None
 
 
 class UnitReader(Protocol):
@@ -78,7 +78,7 @@ class UnitState(Struct, frozen=True):
     """It rises whenever a row changes."""
     index: int
     rows: Mapping[RowKind, SortedRows[SharedRow]]
-    branch_rows: Mapping[RowKind, SortedRows[BranchCopies]]
+    branch_rows: Mapping[RowKind, SortedRows[BranchValues]]
 
 
 class UnitSource:
@@ -89,7 +89,7 @@ class UnitSource:
         self._reader = reader
         self._version = -1
         self._rows = {kind: SortedRows[SharedRow]() for kind in RowKind}
-        self._branch_rows = {kind: SortedRows[BranchCopies]() for kind in RowKind}
+        self._branch_rows = {kind: SortedRows[BranchValues]() for kind in RowKind}
         self._changed_kinds: set[RowKind] = set(RowKind)
         self._state = UnitState(0, 0, {}, {})
         self._refreshing = asyncio.Lock()

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, raw_bytes
 from proconsul.domain.errors import DomainError
-from proconsul.domain.federation.sync import Changes, ChangesRequest, KnownRows, TreeChanges
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.federation.sync.tree import StoredTree, split_hashes
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util.goquote import go_quote
@@ -33,13 +33,13 @@ class Transfer:
 
     async def run(
         self,
-        call: Callable[[ChangesRequest], Awaitable[Changes]],
+        call: Callable[[ChangesRequest], Awaitable[ChangesResponse]],
         stored: Mapping[str, KnownRows],
         tag: str,
         *,
-        resume: Changes | None = None,
+        resume: ChangesResponse | None = None,
         is_urgent: Callable[[], Awaitable[bool]] | None = None,
-    ) -> Changes:
+    ) -> ChangesResponse:
         """Returns the response that completes `trees`, or one with the given `tag` if nothing has changed.
 
         `call` completes a request and sends it to the primary. `stored` describes the committed rows, by
@@ -67,7 +67,7 @@ class Transfer:
             request = self._continuation(response)
         raise DomainError("the primary's rows change faster than they can be compared")
 
-    def is_complete(self, response: Changes) -> bool:
+    def is_complete(self, response: ChangesResponse) -> bool:
         """Returns True if `trees` has all rows of the state that the last response describes."""
         return all(
             row.is_suspended or self.trees[row.share.prefix].digest == row.share.version.digest
@@ -85,7 +85,7 @@ class Transfer:
             return tree
         return await run_steps(tree.patched(surplus, rows), internal=True)
 
-    def _continuation(self, response: Changes) -> ChangesRequest:
+    def _continuation(self, response: ChangesResponse) -> ChangesRequest:
         """Names our rows in the buckets that differ. Without the buckets' digests, it requests them."""
         known = []
         capacity = NAMED_ROWS_MAX

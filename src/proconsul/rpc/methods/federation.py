@@ -14,7 +14,7 @@ from proconsul.domain.federation import states as f
 from proconsul.domain.federation.arrival import ArrivalReport, ArrivalRequest
 from proconsul.domain.federation.confinement import Confinement, ConfineRequest, Obstacles
 from proconsul.domain.federation.removal import Removal, RemovalRequest
-from proconsul.domain.federation.sync import Changes, UnitChangesRequest
+from proconsul.domain.federation.sync import ChangesResponse, UnitChangesRequest
 from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
@@ -83,7 +83,7 @@ FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[
 FEDERATION_DISCARD_CONFLICTS = write("Federation.DiscardConflicts", o.DCSpecificRequest, bool,
     owner=Owner.DATACENTER)
 
-REPLICATION_CHANGES = Method("Replication.Changes", UnitChangesRequest, Changes,
+REPLICATION_CHANGES = Method("Replication.Changes", UnitChangesRequest, ChangesResponse,
     access=Access.SERVERS, is_synchronous=False,
     branch=BranchAccess("Reads the changes of its view of config entries, intentions and ACLs.",
         subject=lambda request: request.site, request_bytes_max=256 << 10))

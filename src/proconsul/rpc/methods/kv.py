@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain import options as o
-from proconsul.domain.federation.sync import Changes, ChangesRequest
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse
 from proconsul.domain.kv import session as ss
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as k
@@ -17,7 +17,7 @@ KVS_APPLY = write("KVS.Apply", k.KVSRequest, bool,
 KVS_GET = Method("KVS.Get", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
 KVS_LIST = Method("KVS.List", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
 KVS_LIST_KEYS = Method("KVS.ListKeys", k.KeyListRequest, k.IndexedKeyList, is_cacheable=True)
-KVS_SHARED_CHANGES = Method("KVS.SharedChanges", ChangesRequest, Changes,
+KVS_SHARED_CHANGES = Method("KVS.SharedChanges", ChangesRequest, ChangesResponse,
     access=Access.SERVERS, is_synchronous=False,
     branch=BranchAccess("Reads the keys of the `shared-keys` entries that name the branch.",
         subject=lambda request: request.site, request_bytes_max=256 << 10))
