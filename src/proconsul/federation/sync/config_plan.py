@@ -61,6 +61,8 @@ class ConfigPlanner:
     def __init__(self, context: ServerContext, reader: ConfigReader) -> None:
         self._context = context
         self._reader = reader
+        self._fitting: dict[EntryKey, c.ConfigEntry] = {}
+        """The branch's own entries that the last plan has kept."""
 
     async def prepare(self, difference: TreeDifference, _token: str) -> bool:
         """Follows the primary's migration of intentions, which changes no decision."""
@@ -71,7 +73,7 @@ class ConfigPlanner:
 
     def plan(self, difference: TreeDifference) -> Steps[Plan]:
         changes = _PlanBuilder(self._context, difference)
-        yield from changes.add_entries()
+        self._fitting = yield from changes.add_entries(self._fitting)
         if RowKind.INTENTIONS in difference.received:
             yield from changes.add_intentions()
         changes.plan.commands.sort(key=_rank)
@@ -128,7 +130,10 @@ class _PlanBuilder:
         self.plan.commands.append(PlannedCommand(MessageType.CONFIG_ENTRY, request, subject))
         self.plan.deleted.append(subject)
 
-    def add_entries(self) -> Steps[None]:
+    def add_entries(
+        self, fitting: dict[EntryKey, c.ConfigEntry]
+    ) -> Steps[dict[EntryKey, c.ConfigEntry]]:
+        """Returns the branch's own entries that stay. `fitting` is the last result."""
         gone = []
         for row_name in self._difference.keys(RowKind.ENTRIES):
             key = key_parts(RowKind.ENTRIES, row_name)
@@ -139,20 +144,23 @@ class _PlanBuilder:
             else:
                 gone.append(key)
             yield
-        kept = self._own_protocols() if self._context.is_branch else {}
+        kept = self._own_protocols(fitting) if self._context.is_branch else {}
         self._after |= kept
         for key in gone:
             if key not in kept:
                 self._delete(key)
+        return kept
 
-    def _own_protocols(self) -> dict[EntryKey, c.ConfigEntry]:
+    def _own_protocols(
+        self, fitting: dict[EntryKey, c.ConfigEntry]
+    ) -> dict[EntryKey, c.ConfigEntry]:
         """Returns the entries of this branch's `services add -protocol` that fit the primary's."""
         mark = branch_mark(self._context.datacenter)
         stored = self._tables.config_entries
         candidates = (key for key in self._after if key[0] == c.SERVICE_DEFAULTS and key in stored)
         own = {key: stored[key] for key in candidates if stored[key].meta == mark}
         has_central_changes = any(self._after[key] or key not in own for key in self._after)
-        if not (own and has_central_changes):
+        if not own or (own == fitting and not has_central_changes):
             return own
         after = stored | self._after
         central = [row for key, row in after.items() if row and key[0] not in c.LOCAL_KINDS]

@@ -42,7 +42,8 @@ def _followers(context: ServerContext, replicators: Mapping[str, Replicator]) ->
 
     def acl_replica() -> UnitReplica:
         source = UnitSource(context.store, AclReader(context, serves_branches=False))
-        return UnitReplica(context, acl_kinds, source, AclPlanner(context))
+        timers = [f"consul.leader.replication.acl.{ACL_TABLES[kind].noun}" for kind in acl_kinds]
+        return UnitReplica(context, acl_kinds, source, AclPlanner(context), timers)
 
     routines: dict[str, Work] = {}
     for name, kinds, replica in (

@@ -36,8 +36,10 @@ class ResponseCapacity:
 class RowHistory:
     """The present rows of one tree, and the changes that led to them."""
 
-    def __init__(self, tree: RowTree[Any]) -> None:
+    def __init__(self, tree: RowTree[Any], changes_max: int = CHANGED_KEYS_MAX) -> None:
+        """It remembers at most `changes_max` calls of `advance`."""
         self.tree = tree
+        self._changes_max = changes_max
         self._changes: deque[_Change] = deque()
         self._changed_keys = 0
 
@@ -51,7 +53,7 @@ class RowHistory:
                     break  # The loop below then forgets everything.
             self._changes.append(_Change(self.tree.digest, replaced))
             self._changed_keys += len(replaced)
-            while self._changed_keys > CHANGED_KEYS_MAX:
+            while self._changed_keys > CHANGED_KEYS_MAX or len(self._changes) > self._changes_max:
                 self._changed_keys -= len(self._changes.popleft().replaced)
         self.tree = tree
 

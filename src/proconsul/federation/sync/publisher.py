@@ -7,13 +7,12 @@ nothing polls them. A primary that no site has asked does no work.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,25 +25,19 @@ from proconsul.domain.federation.sync import (
     HASH_BYTES,
     ChangesResponse,
     RowKind,
-    TreeChanges,
     UnitChangesRequest,
 )
-from proconsul.domain.kv.sharing import KeysVersion, SharedPrefix
 from proconsul.federation.sync.acl_rows import ACL_TABLES, AclReader
-from proconsul.federation.sync.branch_rows import BranchRows
 from proconsul.federation.sync.config_rows import ConfigReader
-from proconsul.federation.sync.feed import Feed, Offer, OfferedTree
-from proconsul.federation.sync.history import RowHistory
+from proconsul.federation.sync.feed import Feed, Offer
 from proconsul.federation.sync.source import UnitReader, UnitSource, UnitState
-from proconsul.federation.sync.tree import empty_tree
+from proconsul.federation.sync.views import SiteKey, SiteView
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
-from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.refusal import Refusal
 
 RESPONSE_BYTES = 64 << 10
@@ -79,12 +72,6 @@ class SiteProgress(Enum):
     """It has not told this leader what it has. It may use lists, or be away."""
 
 
-class _Site(NamedTuple):
-    name: str
-    incarnation: int
-    is_branch: bool
-
-
 class _Position(Struct):
     """What a site has last reported."""
 
@@ -112,12 +99,11 @@ class _Unit:
         self._context = context
         self._source = UnitSource(context.store, reader)
         self.feed = Feed(context, RESPONSE_BYTES, quiet_s)
-        self.positions: dict[_Site, _Position] = {}
-        self._views: dict[tuple[_Site | None, RowKind], RowHistory] = {}
+        self.positions: dict[SiteKey, _Position] = {}
+        self._views: dict[SiteKey | None, SiteView] = {}
         """Full members share theirs, under None."""
+        self._building = asyncio.Lock()
         self._sequence = 0
-        self._offering: defaultdict[_Site | None, asyncio.Lock] = defaultdict(asyncio.Lock)
-        """A view is updated once, however many requests need it."""
         self.is_requested = asyncio.Event()
         self.has_ended = False
 
@@ -135,20 +121,17 @@ class _Unit:
         while True:
             record = membership.current
             await self.refresh()
-            for site in [
-                site for site in self.positions if site != _site(self._context, site.name)
-            ]:
-                self.forget(site)
+            for site in list(self.positions):
+                if site != _site(self._context, site.name):  # It was confined, or has left.
+                    del self.positions[site]
+                    self._views.pop(site, None)
             await membership.next_change(record)
 
-    def forget(self, site: _Site) -> None:
-        self.positions.pop(site, None)
-        self._offering.pop(site, None)
-        for kind in RowKind:
-            self.forget_view(site, kind)
-
-    def forget_view(self, site: _Site, kind: RowKind) -> None:
-        self._views.pop((site, kind), None)
+    def _view(self, site: SiteKey) -> SiteView:
+        branch = site if site.is_branch else None
+        if branch not in self._views:
+            self._views[branch] = SiteView(branch, self._building)
+        return self._views[branch]
 
     async def refresh(self) -> UnitState:
         """Returns the present rows. Raises `ProconsulError` unless this server may serve them."""
@@ -164,31 +147,15 @@ class _Unit:
             self.feed.wake()
         return state
 
-    async def offer(self, site: _Site, kinds: Sequence[RowKind]) -> Offer:
+    async def offer(self, site: SiteKey, kinds: Sequence[RowKind]) -> Offer:
         """Returns a site's view of the present state, with one tree for each kind."""
-        async with self._offering[site if site.is_branch else None]:
+        view = self._view(site)
+        async with view.updating:
             state = await self.refresh()
-            trees = [await self._tree(site, kind, state) for kind in kinds]
+            trees = [await view.tree(kind, state) for kind in kinds]
         digests = "".join(row.tree.digest for row in trees)
         tag = sha256(digests.encode()).hexdigest()[: 2 * HASH_BYTES]
         return Offer(tag, state.index, trees, state.sequence)
-
-    async def _tree(self, site: _Site, kind: RowKind, state: UnitState) -> OfferedTree:
-        key = (site if site.is_branch else None), kind
-        rows: Any = state.rows[kind]
-        no_rows: Any = SortedRows()
-        if site.is_branch:
-            rows = BranchRows(state.branch_rows[kind], site.name, site.incarnation)
-            no_rows = rows._replace(copies=no_rows)
-        if key not in self._views:
-            self._views[key] = RowHistory(empty_tree(no_rows))
-        history = self._views[key]
-        tree = history.tree
-        if tree.rows != rows:
-            tree = await run_steps(tree.updated(rows), internal=True)
-            history.advance(tree)
-        header = TreeChanges(SharedPrefix(kind.prefix, version=KeysVersion(digest=tree.digest)))
-        return OfferedTree(header, tree, history)
 
 
 async def _until_deposed(loop: Callable[[], Awaitable[None]]) -> None:
@@ -197,9 +164,9 @@ async def _until_deposed(loop: Callable[[], Awaitable[None]]) -> None:
         await loop()
 
 
-def _site(context: ServerContext, name: str) -> _Site:
+def _site(context: ServerContext, name: str) -> SiteKey:
     roles = context.membership.roles
-    return _Site(name, roles.incarnation(name), name in roles.branches)
+    return SiteKey(name, roles.incarnation(name), name in roles.branches)
 
 
 class Mark(NamedTuple):
@@ -276,7 +243,6 @@ class ChangePublisher:
         if RowKind.TOKENS in kinds and is_long:
             live = await unit.offer(site, [RowKind.LIVE_TOKENS])
             return replace(response, shares=unit.feed.changes_of(live.trees, request) + shares)
-        unit.forget_view(site, RowKind.LIVE_TOKENS)
         return response
 
     def _refusal(
@@ -295,7 +261,7 @@ class ChangePublisher:
         return None
 
     def _note_position(
-        self, unit: _Unit, site: _Site, request: UnitChangesRequest, kinds: Sequence[RowKind]
+        self, unit: _Unit, site: SiteKey, request: UnitChangesRequest, kinds: Sequence[RowKind]
     ) -> _Position:
         digests = {row.prefix: row.stored for row in request.known or ()}
         stored = {kind: digests.get(kind.prefix, "") for kind in kinds}

@@ -6,7 +6,8 @@ received rows with its own state and not with an earlier response, so nothing ab
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from msgspec.structs import replace
@@ -41,6 +42,7 @@ from proconsul.server.replication.replicator import (
     RoundProgress,
 )
 from proconsul.state.sorted_rows import SortedRows
+from proconsul.telemetry.timing import timed
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 
@@ -96,7 +98,10 @@ class UnitReplica:
         kinds: Sequence[RowKind],
         source: UnitSource,
         planner: UnitPlanner,
+        timers: Sequence[str] = (),
     ) -> None:
+        """`timers` has the prefixes of Consul's metrics for the durations of `fetch` and `commit`."""
+        self._timers = timers
         self._context = context
         self._kinds = kinds
         self._source = source
@@ -114,6 +119,13 @@ class UnitReplica:
         """The sequence of our own state after that commit."""
         self._is_incomplete = False
         self._has_problems = False
+
+    @contextmanager
+    def _timed(self, step: str) -> Iterator[None]:
+        with ExitStack() as stack:
+            for prefix in self._timers:
+                stack.enter_context(timed(self._context.metrics, f"{prefix}.{step}"))
+            yield
 
     async def _local_trees(self, kinds: Sequence[RowKind]) -> dict[RowKind, StoredTree]:
         state = await self._source.refresh()
@@ -144,9 +156,11 @@ class UnitReplica:
             self._transfer.trees.pop(RowKind.LIVE_TOKENS.prefix, None)
         stored = {kind.prefix: KnownRows(stored=self._stored.get(kind, "")) for kind in self._kinds}
         tag = self._tag if min_index else ""
-        response = await self._transfer.run(
-            partial(self._call, min_index), stored, tag, resume=resume, is_urgent=self._is_urgent
-        )
+        call = partial(self._call, min_index)
+        with self._timed("fetch"):
+            response = await self._transfer.run(
+                call, stored, tag, resume=resume, is_urgent=self._is_urgent
+            )
         is_unchanged = (await self._source.refresh()).sequence == self._committed_sequence
         if not response.shares and is_unchanged and not self._has_problems:
             return response.index, None
@@ -191,7 +205,8 @@ class UnitReplica:
         if not await self._planner.prepare(await self._difference(), self._token):
             progress.is_postponed = True
             return
-        plan, refusals = await self._commit_state(progress)
+        with self._timed("apply"):
+            plan, refusals = await self._commit_state(progress)
         await self._note_committed(rows.tag)
         problems = self._planner.problems(plan, progress.log)
         if refusals:
