@@ -239,6 +239,7 @@ class Pair:
             **settings,
         }
         self.on_commit: Callable[[Datacenter], None] = lambda _datacenter: None
+        self.on_response: Callable[[str, bytes], None] = lambda _method, _body: None
         self._in_flight: list[asyncio.Timeout] = []
         self.primary = Datacenter(self, "dc1")
         self.secondary = Datacenter(self, "dc2")
@@ -263,6 +264,7 @@ class Pair:
         finally:
             self._in_flight.remove(connection)
         await self.delay()
+        self.on_response(method, b"".join(response))
         return b"".join(response)
 
     def cut(self) -> None:
