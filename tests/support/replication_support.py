@@ -14,8 +14,10 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
+import pytest
+
 from proconsul.cluster.identity import Identity
-from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
@@ -225,11 +227,12 @@ class Datacenter(ServerInMemory):
 class Pair:
     """Both datacenters and the network between them. `token` is the secondary's replication token."""
 
+    primary_release = THIS_BUILD
+    """With another one, the secondary compares lists."""
+
     def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
         self.rng = random.Random(seed)
         self.token = MASTER
-        self.primary_release = THIS_BUILD
-        """With another one, the secondary compares lists."""
         self.is_cut = False
         acl = {"enabled": True, "default_policy": "deny", "enable_token_replication": True, **acl}
         self.settings = {
@@ -321,3 +324,10 @@ async def federated(
     finally:
         await pair.secondary.stop()
         await pair.primary.stop()
+
+
+@pytest.fixture(params=["changes", "lists"])
+def both_ways(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs a test once with each way of replicating."""
+    if request.param == "lists":
+        monkeypatch.setattr(Pair, "primary_release", BASELINE)

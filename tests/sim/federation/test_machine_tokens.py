@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from proconsul.federation.sync import publisher
 from tests.sim.federation.layouts import (
     one_server,
     only_primary,
@@ -55,6 +56,30 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
     federation.until(lambda: s1.status() and t1.status() and web.calls(api), 30)
     s1.run("intention create -replace -deny web api")
     federation.until(lambda: not web.calls(api), 5)
+
+
+@starts_from(two_datacenters)
+def test_a_secondary_keeps_the_tokens_that_a_restored_primary_has_lost(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    policy = s1.put("/v1/acl/policy", {"Name": "large", "Rules": "#" * 2000})
+    deleted = s1.put("/v1/acl/token", {})
+    snapshot = federation.snapshot("dc1")
+    s1.run(f"acl policy delete -id {policy['ID']}")
+    s1.run(f"acl token delete -id {deleted['AccessorID']}")
+    c2 = federation.add("dc2", "c2", "client")
+    issued = secrets(c2).values()
+    c2.power_off()  # so that it does not claim them itself
+    since = len(federation.journal.lines)
+    monkeypatch.setattr(
+        publisher, "RESPONSE_BYTES", 1000
+    )  # The difference takes several responses.
+    s1.run(f"snapshot restore {snapshot}")
+    federation.until(
+        lambda: accepts(s1, *issued) and accepts(federation["t1"], deleted["SecretID"]), 20
+    )
+    assert not [line for line in federation.journal.lines[since:] if "acl: deleted rows" in line]
 
 
 @pytest.mark.slow

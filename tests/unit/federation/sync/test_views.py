@@ -96,7 +96,7 @@ async def change_acls(primary: Datacenter, rng: random.Random, accessors: list[s
     def existing(kind: RowKind, most: int) -> list[Any]:
         rows = ACL_TABLES[kind].rows(primary.store.tables).values()
         ours = [row for row in rows if not id_of(row).startswith("0000")]
-        return rng.sample(ours, min(len(ours), rng.randint(0, most)))
+        return rng.sample(ours, min(len(ours), rng.choice((0, 1, most, most))))
 
     def links(kind: RowKind) -> list[t.ACLLink]:
         return [t.ACLLink(row.id) for row in existing(kind, 2)]
@@ -107,7 +107,7 @@ async def change_acls(primary: Datacenter, rng: random.Random, accessors: list[s
     name = f"name{rng.randrange(6)}"
     services = [t.ACLServiceIdentity("web", rng.choice(SCOPES))] * (rng.random() < 0.2)
     grants = {"policies": links(RowKind.POLICIES), "service_identities": services}
-    if old_id and rng.random() < 0.4:
+    if old_id and rng.random() < 0.2:
         await primary.rpc(METHODS[f"ACL.{noun.title()}Delete"], **{f"{noun}_id": old_id})
     elif kind is RowKind.POLICIES:
         policy = t.ACLPolicy(id=old_id, name=name, datacenters=rng.choice(SCOPES))

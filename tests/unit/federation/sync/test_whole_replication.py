@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -13,14 +14,21 @@ import pytest
 from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import decode
-from proconsul.domain.federation.sync import ChangesResponse, RowKind
+from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, RowKind, TreeChanges
+from proconsul.domain.kv.sharing import SharedPrefix
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.sync import publisher
+from proconsul.federation.sync.feed import Feed, Offer, OfferedTree
+from proconsul.federation.sync.history import RowHistory
 from proconsul.federation.sync.publisher import SiteProgress
+from proconsul.federation.sync.tree import empty_tree
+from proconsul.mesh.intentions.migration import migrate
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from proconsul.state import gateways
+from proconsul.state.config_entries import replace_unchecked
 from proconsul.state.errors import StateError
+from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.table import POLICIES
 from tests.support.replication_support import Datacenter, Pair, federated
 
@@ -244,17 +252,15 @@ async def test_the_tokens_of_another_cluster_delete_none_early() -> None:
         for number in range(40):
             await write_policy(other, f"p{number}", rules=LARGE_RULES)
         pair.primary = other
-        await write_token(
-            real
-        )  # It ends the waiting request, so that the next one goes to `other`.
-        await asyncio.sleep(3)
+        await asyncio.sleep(330)  # The waiting request ends, and the next one goes to `other`.
         assert "another cluster" in pair.secondary.problems()["acl-tokens"]
         observer = Observer(pair)
         await other.stop()
         pair.primary = real
         for number in range(10):
             await write_policy(real, f"p{number}", rules=LARGE_RULES)
-        await pair.converged(within_s=60)
+        pair.secondary.primary_appeared.fire()
+        await pair.converged()
         key = "token", token.accessor_id, token.secret_id
         assert all(key in state for state in observer.states["dc2"])
 
@@ -301,3 +307,43 @@ async def test_a_site_without_token_replication_is_not_said_to_have_a_token() ->
             for kind in (RowKind.POLICIES, RowKind.TOKENS)
         ]
         assert found == [SiteProgress.ARRIVED, SiteProgress.NOT_COPIED]
+
+
+async def test_a_source_whose_protocol_the_site_lacks_is_denied_and_reported() -> None:
+    async with federated() as pair:
+        primary: Any = pair.primary
+        await migrate(primary)
+        permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+        await primary.write("service-defaults", "db", Protocol="http")
+        await primary.write(
+            "service-intentions", "db", Sources=[{"Name": "web", "Permissions": permissions}]
+        )
+        await pair.converged()
+        # A branch's view can lack what an intention needs. An unchecked deletion has the same effect.
+        primary.index += 1
+        primary.store.write(
+            primary.index, lambda tx: replace_unchecked(tx, "service-defaults", "db", None)
+        )
+        await asyncio.sleep(2)
+        entry = pair.secondary.store.intentions.entry("db")
+        assert entry
+        assert [(row.action, row.permissions) for row in entry.sources or ()] == [("deny", None)]
+        assert "incompatible with L7" in pair.secondary.problems()["intentions"]
+        await primary.write("service-defaults", "db", Protocol="http")
+        await pair.converged()
+
+
+async def test_a_site_gets_no_more_of_a_state_with_a_tree_that_it_has_lost() -> None:
+    def offer_of(*prefixes: str) -> Callable[[], Awaitable[Offer]]:
+        tree = empty_tree(SortedRows[Any]())
+        headers = (TreeChanges(SharedPrefix(prefix)) for prefix in prefixes)
+        trees = [OfferedTree(header, tree, RowHistory(tree)) for header in headers]
+        return partial(asyncio.sleep, 0, Offer("".join(prefixes), 1, trees))
+
+    async with federated() as pair:
+        context: Any = pair.primary
+        feed = Feed(context, response_bytes=1)
+        first = await feed.respond("shop", ChangesRequest(), offer_of("prices/", "wages/"))
+        second = await feed.respond("shop", ChangesRequest(target=first.tag), offer_of("prices/"))
+        feed.reset()
+        assert [tree.share.prefix for tree in second.shares or ()] == ["prices/"]

@@ -24,6 +24,7 @@ from proconsul.state import restore
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
 from tests.support.replication_support import Datacenter, federated
+from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 
 pytestmark = pytest.mark.virtual_time
 
@@ -73,6 +74,7 @@ def test_entries_decide_as_the_rows_did_or_deny_for_other_spellings(names: str) 
             assert old == new or ("A" in names and (old is True or new is False)), (pair, rows)
 
 
+@pytest.mark.usefixtures("both_ways")
 async def test_no_denial_lapses_while_both_datacenters_migrate_under_writes() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -130,6 +132,7 @@ async def test_a_secondary_of_consul_gets_rows_as_entries_and_only_its_kinds() -
         assert entry.modify_index == response.index == pair.primary.index
 
 
+@pytest.mark.usefixtures("both_ways")
 async def test_a_source_that_was_created_again_is_copied() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -165,6 +168,7 @@ async def test_permissions_deny_and_are_reported_until_their_protocol_arrives() 
                 loop.cancel()
 
 
+@pytest.mark.usefixtures("both_ways")
 async def test_permissions_with_an_inherited_protocol_survive() -> None:
     async with federated() as pair:
         primary: Any = pair.primary
@@ -183,6 +187,7 @@ def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
     assert not row.allows_everything
 
 
+@pytest.mark.usefixtures("both_ways")
 async def test_entries_arrive_whole_through_a_server_of_consul_that_forwards() -> None:
     async with federated() as pair:
         primary: Any = pair.primary

@@ -25,6 +25,7 @@ from proconsul.server.acl import replication
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
+from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 from tests.support.replication_support import federated
 from tests.support.secondary_support import Secondary, commit
 from tests.support.single_server import call, leading_server
@@ -269,6 +270,7 @@ async def test_bootstrap_leaves_existing_intentions_alone(caplog: pytest.LogCapt
 @pytest.mark.parametrize(
     "method", [methods.CONFIG_ENTRY_GET, methods.CONFIG_ENTRY_LIST], ids=["get", "list"]
 )
+@pytest.mark.usefixtures("both_ways")
 async def test_a_blocking_read_of_entries_ends_when_a_row_changes(method: Any) -> None:
     async with federated() as pair:
         for op, source in product(("upsert", "delete"), ("old", "new")):

@@ -19,8 +19,9 @@ from proconsul.server.replication.fingerprint import FINGERPRINT
 from proconsul.server.replication.replicator import diagnose_replication
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
+from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("both_ways")]
 
 
 NO_ACLS = {"acl": {"enabled": False}}
