@@ -21,6 +21,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.errors import complete_by
 from proconsul.rpc.table import Empty
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
@@ -136,6 +137,5 @@ class GossipKeyFetcher:
     async def _fetch(self, to: Destination) -> GossipKeys:
         method = methods.ENROLMENT_GOSSIP_KEYS
         deadline = asyncio.get_running_loop().time() + CALL_S
-        return decode(
-            await self._connections.rpc(to, method.name, encode(Empty()), deadline), GossipKeys
-        )
+        call = self._connections.rpc(to, method.name, encode(Empty()), deadline)
+        return decode(await complete_by(deadline, call), GossipKeys)

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable
+
 from proconsul.util.errors import ProconsulError
+
+GRACE_S = 0.1
+"""A call without any response gets this time to raise its own error, which names the server."""
 
 
 class TransportError(ProconsulError):
@@ -22,3 +28,15 @@ class DeadlineError(TransportError):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, safe_to_retry=False)
+
+
+async def complete_by(deadline: float, call: Awaitable[bytes]) -> bytes:
+    """Returns the response, or raises `DeadlineError` at the call's `deadline` even if it is making progress.
+
+    It is for reports and probes, which one slow or hostile site must not hold up.
+    """
+    try:
+        async with asyncio.timeout_at(deadline + GRACE_S):
+            return await call
+    except TimeoutError:
+        raise DeadlineError("rpc error making call: the response takes too long") from None

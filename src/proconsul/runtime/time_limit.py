@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from contextvars import Context
 from typing import Self
 
@@ -27,13 +28,18 @@ class TimeLimit:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = self._deadline = math.inf
         """Inside a block, `_timer_at <= _deadline`. Without a timer, `_timer_at` is infinite."""
+        self._extension: Callable[[], float] | None = None
         self._earlier_cancellations = 0
         self.has_expired = False
         """True if the current or last block has reached its deadline."""
 
-    def until(self, deadline: float) -> Self:
-        """Sets the deadline of the next block, on the event loop's clock."""
+    def until(self, deadline: float, extension: Callable[[], float] | None = None) -> Self:
+        """Sets the deadline of the next block, on the event loop's clock.
+
+        Whenever the deadline is reached, `extension` is called, and may return a later one.
+        """
         self._deadline = deadline
+        self._extension = extension
         return self
 
     def shorten(self, deadline: float) -> None:
@@ -59,6 +65,7 @@ class TimeLimit:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, self._task = self._task, None
+        self._extension = None
         if self.has_expired and task is not None:
             cancelled_by_others = task.uncancel() > self._earlier_cancellations
             if kind is asyncio.CancelledError and not cancelled_by_others:
@@ -76,6 +83,8 @@ class TimeLimit:
         self._timer_at = math.inf
         if self._task is None:
             return
+        if self._deadline <= due and self._extension is not None:
+            self._deadline = self._extension()
         if self._deadline > due:
             self._set_timer()
         else:

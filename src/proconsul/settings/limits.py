@@ -39,7 +39,7 @@ class Limits(SettingGroup, frozen=True):
     """The HTTP connections of one address. 0 is no limit. A reload affects new connections."""
     rpc_client_timeout_s: float = 0.0
     """How long a client waits for the response of a server, in addition to the wait of a blocking query.
-    Default: 15 seconds."""
+    It waits longer while the call makes progress. Default: 15 seconds."""
     https_handshake_timeout_s: Annotated[float, Setting(default_if=is_not_positive)] = 5.0
     """The time for the TLS handshake of HTTPS."""
     rpc_max_conns_per_client: Annotated[int, Setting(reloadable=True)] = 100

@@ -26,6 +26,7 @@ from proconsul.federation.primary.authority import authorized_roles
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.errors import complete_by
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
@@ -59,7 +60,9 @@ class RoleExchange:
         if (to.datacenter, to.node) == (self._identity.datacenter, self._identity.node_name):
             return await self._context.call(method, request)
         deadline = asyncio.get_running_loop().time() + FETCH_S
-        body = await self._routes.send(to, method.name, encode(request), deadline)
+        body = await complete_by(
+            deadline, self._routes.send(to, method.name, encode(request), deadline)
+        )
         return await decode_response(method, body)
 
     async def respond(self, request: RolesRequest, call: Call) -> RolesResponse:

@@ -29,6 +29,7 @@ from proconsul.federation.status.reporter import StatusReporter
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, HopError
+from proconsul.rpc.errors import complete_by
 from proconsul.rpc.routing.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.single_flight import SingleFlight
@@ -116,9 +117,8 @@ class ReportRelay:
         request = replace(
             request, datacenter=to.datacenter, node=to.node, forwarded=True, token=token
         )
-        return decode(
-            await self._routes.send(to, method.name, encode(request), deadline), ServerReport
-        )
+        call = self._routes.send(to, method.name, encode(request), deadline)
+        return decode(await complete_by(deadline, call), ServerReport)
 
 
 class _ProbeReports:

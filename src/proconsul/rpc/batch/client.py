@@ -17,6 +17,7 @@ from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.methods import policy_of
+from proconsul.rpc.yamux.progress import QUEUE_FACTOR
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.util.errors import WireError
 from proconsul.wire.batch import CALLS_MAX, REQUEST_BYTES_MAX, BatchCall, BatchReply, reply_decoder
@@ -32,6 +33,8 @@ Outcome: TypeAlias = bytes | YamuxStream | Exception
 class _Pending(Struct):
     method: str
     size: int
+    began: float
+    idle_s: float
     deadline: float
     done: Callable[[Outcome], None] | None
     """None once the caller has an outcome or has left. The call still counts until its final reply."""
@@ -40,8 +43,10 @@ class _Pending(Struct):
 class BatchClient:
     """Makes calls on a stream whose server has accepted `wire.batch.OFFER`."""
 
-    def __init__(self, stream: YamuxStream) -> None:
+    def __init__(self, stream: YamuxStream, *, is_remote: bool = False) -> None:
+        """If the server `is_remote`, replies may be queued behind others on a slow link."""
         self._stream = stream
+        self._is_remote = is_remote
         self._loop = asyncio.get_running_loop()
         self._outbox = Outbox(self._write)
         self._decoder = reply_decoder()
@@ -74,11 +79,13 @@ class BatchClient:
     ) -> int:
         """Starts a call, and returns its number. `done` is called once, unless the call is cancelled.
 
-        The errors are `RemoteError`, `TransportError`, and `TimeoutError` at `deadline` (loop's clock).
+        The errors are `RemoteError`, `TransportError`, and `TimeoutError` at `deadline` (loop's clock),
+        or later if the call is making progress.
         """
         number = self._number = self._number + 1
         size = len(body)
-        self._pending[number] = _Pending(method, size, deadline, done)
+        now = self._loop.time()
+        self._pending[number] = _Pending(method, size, now, deadline - now, deadline, done)
         self._bytes += size
         if deadline < self._timer_at:
             self._set_timer(deadline)
@@ -178,9 +185,18 @@ class BatchClient:
         now = max(self._timer_at, self._loop.time())
         for number, call in list(self._pending.items()):
             if call.deadline <= now:
+                call.deadline = self._stalls_at(call)
+            if call.deadline <= now:
                 self.cancel(number, TimeoutError())
         waiting = (call.deadline for call in self._pending.values() if call.done is not None)
         self._set_timer(min(waiting, default=math.inf))
+
+    def _stalls_at(self, call: _Pending) -> float:
+        """The bytes of this stream belong to other calls, so only those of the connection count."""
+        if self._is_remote:
+            queued_until = call.began + QUEUE_FACTOR * call.idle_s
+            return min(queued_until, self._stream.session.progress.stalls_at(call.idle_s))
+        return self._stream.heartbeat_at + call.idle_s
 
 
 def _settle(future: asyncio.Future[Outcome], outcome: Outcome) -> None:

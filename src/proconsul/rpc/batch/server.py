@@ -16,9 +16,10 @@ from typing import TypeAlias
 from proconsul.net.buffer import StreamError
 from proconsul.rpc.batch.outbox import Outbox
 from proconsul.rpc.etag import ConditionalBody
+from proconsul.rpc.heartbeats import caller_stream
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.methods import policy_of
-from proconsul.rpc.server.session import MESSAGE_S, Dispatch, error_message, send_rest
+from proconsul.rpc.server.session import Dispatch, error_message, send_rest, until_stalled
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
@@ -75,7 +76,7 @@ class BatchServer:
         try:
             stream.attach(self)
             while await self._wake.wait() and not self._is_over:
-                async with asyncio.timeout(MESSAGE_S):
+                with until_stalled(stream, asyncio.get_running_loop().time()):
                     await stream.drain()
                 self._shared.unsent.release(self)
                 if not self._is_over:
@@ -145,6 +146,7 @@ class BatchServer:
 
     async def _run(self, call: BatchCall) -> None:
         reply = BatchReply(call.number, error=_ENDED)
+        caller_stream.set(self._stream)
         try:
             # A write that was buffered until its sender gave up would now overwrite newer ones.
             if call.number in self._cancelled or self._is_over:

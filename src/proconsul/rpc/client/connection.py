@@ -7,6 +7,7 @@ server is proconsul, short calls share one batch stream instead.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Generic, TypeVar
 
 from proconsul.domain.codec.decoding import BATCH_BYTES
@@ -16,6 +17,7 @@ from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
 from proconsul.rpc.batch.client import BatchClient, Outcome
 from proconsul.rpc.errors import ConnectionReplacedError, TransportError
+from proconsul.rpc.heartbeats import HEARTBEAT_S, ForwardedCall, Heartbeats, caller_stream
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.to_branch.link import Meter
@@ -110,11 +112,22 @@ class PooledConnection:
         idle_streams_max: int,
         windows: ByteBudget[object] | None = None,
     ) -> None:
-        """With `windows`, receive windows grow within that budget."""
+        """`windows` is for a server in another datacenter. Receive windows grow within that budget."""
+        self._is_remote = windows is not None
+        self._heartbeats = Heartbeats()
+        self.loop = asyncio.get_running_loop()
         self.batch: BatchClient | None = None
         self.may_offer = True
         """False while batches are being offered, and after the server has declined them."""
-        self.session = YamuxSession(stream, client=True, on_stream=self._accept, windows=windows)
+        self.session = YamuxSession(
+            stream,
+            client=True,
+            on_stream=self._accept,
+            windows=windows,
+            on_progress=self._report_progress if self._is_remote else None,
+            # Heartbeats cost nothing, so a branch could hold calls with them.
+            on_heartbeat=None if self._is_remote else self._pass_on_heartbeat,
+        )
         self.called = asyncio.Event()
         """Set whenever a call begins."""
         self._in_flight: dict[YamuxStream, str] = {}
@@ -128,7 +141,6 @@ class PooledConnection:
         """How many of them are no blocking queries."""
         self.last_used = now
         """When the last call ended."""
-        self.loop = asyncio.get_running_loop()
         self._opened_at = self.session.core.data_at
         self.refusals_before = 0
 
@@ -165,7 +177,7 @@ class PooledConnection:
             async with asyncio.timeout_at(deadline):
                 declined = await client.call(OFFER_METHOD, OFFER) != OFFER
             if not declined:
-                self.batch = BatchClient(client.stream)
+                self.batch = BatchClient(client.stream, is_remote=self._is_remote)
                 client = None
         except (ProconsulError, TimeoutError) as error:
             declined = isinstance(error, RemoteError)
@@ -186,9 +198,16 @@ class PooledConnection:
         """Makes one call, or finishes the batched call that had this `outcome`. Returns the response's body.
 
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
-        A call with a `meter` is never batched.
+        The call outlasts its deadline while it makes progress (`yamux.progress`). It may then be idle for as
+        long as it was given at first, but at most `CALL_S`. A call with a `meter` is never batched.
         """
-        is_short = deadline <= self.loop.time() + BATCHED_S_MAX
+        now = self.loop.time()
+        is_short = deadline <= now + BATCHED_S_MAX
+        idle_s = min(deadline - now, CALL_S) if outcome is None else CALL_S
+        forwarded = None
+        if (caller := caller_stream.get()) is not None:
+            forwarded = ForwardedCall(caller, deadline - idle_s)
+            self._heartbeats.calls.add(forwarded)
         self.calls += 1
         self.short_calls += is_short
         self.called.set()
@@ -204,10 +223,17 @@ class PooledConnection:
                 raise outcome
             if outcome is not None:
                 client = RpcClientStream(outcome)
+                deadline = max(deadline, self.loop.time() + idle_s)  # the response has begun
             else:
                 client = self._take_idle() or await self._open(deadline)
+                client.stream.progress = None
             self._in_flight[client.stream] = method
-            with client.limit.until(deadline):
+            if forwarded is not None:
+                forwarded.stream = client.stream
+            queued_since = deadline - idle_s if self._is_remote else None
+            with client.limit.until(
+                deadline, partial(client.stream.stalls_at, idle_s, queued_since)
+            ):
                 if outcome is not None:
                     return await client.receive(method)
                 response = await client.call(method, body, meter)
@@ -223,6 +249,8 @@ class PooledConnection:
                 self.session.probe(PROBE_TIMEOUT_S)
             raise
         finally:
+            if forwarded is not None:
+                self._heartbeats.calls.remove(forwarded)
             self.calls -= 1
             self.short_calls -= is_short
             self.last_used = self.loop.time()
@@ -250,6 +278,14 @@ class PooledConnection:
         for client in self._idle:
             client.limit.close()
         await self.session.aclose()
+
+    def _report_progress(self) -> None:
+        progress = self.session.progress
+        if progress.earned_until >= progress.moved_at + HEARTBEAT_S:
+            self._heartbeats.send(progress.moved_at)
+
+    def _pass_on_heartbeat(self) -> None:
+        self._heartbeats.send(self.loop.time())
 
     def _accept(self, stream: YamuxStream) -> None:
         if self.batch is None:

@@ -22,10 +22,10 @@ from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.errors import ConnectionReplacedError, DeadlineError, TransportError
+from proconsul.rpc.errors import ConnectionReplacedError, DeadlineError, TransportError, complete_by
 from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, PEERING_METHODS, policy_of
-from proconsul.rpc.routing.cross_dc import with_remaining_wait
+from proconsul.rpc.routing.cross_dc import CALL_S, with_remaining_wait
 from proconsul.rpc.to_branch.link import BranchLink, Meter
 from proconsul.rpc.to_branch.requests import TokenTranslation
 from proconsul.runtime.backoff import Backoff
@@ -120,7 +120,8 @@ class ConnectionPool:
 
         Raises `RemoteError` if the server answered with an error, `HopError` if it could not be
         dialled, `TransportError` if no response came (`DeadlineError` if none came in time), and `BusyError`
-        if there is no memory for a long response.
+        if there is no memory for a long response. The call outlasts `deadline` while it makes progress.
+        `complete_by` limits its total time.
         """
         if len(body) > (size_max := policy_of(method).request_bytes_max):  # servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
@@ -145,6 +146,7 @@ class ConnectionPool:
                         raise
                     if isinstance(error, ConnectionReplacedError):
                         body = with_remaining_wait(body, deadline - connection.loop.time())
+                        deadline = _deadline_of_repetition(connection, deadline)
             while True:
                 connection = await self._with_capacity(to, deadline)
                 if self._translation_for(to.datacenter):  # it was confined during the dial
@@ -202,7 +204,7 @@ class ConnectionPool:
     async def ping(self, to: Destination, deadline: float) -> bool:
         """Returns True if the server answers `Status.Ping` before `deadline`."""
         try:
-            await self.rpc(to, "Status.Ping", b"\x80", deadline)
+            await complete_by(deadline, self.rpc(to, "Status.Ping", b"\x80", deadline))
         except ProconsulError as error:
             log.debug("pinging server failed: server=%s error=%s", to.node, error)
             return False
@@ -218,15 +220,15 @@ class ConnectionPool:
             stream.abort()
 
     async def is_responsive(self, to: Destination, deadline: float) -> bool:
-        """Returns True if the server answers a ping, or sends other bytes behind which the answer waits."""
+        """Returns True if the server answers a ping, or moves other bytes behind which the ping waits."""
         began = asyncio.get_running_loop().time()
         if (connection := self._connections.get((to, 0))) is not None:
             deadline += PROBE_ROUND_TRIPS * connection.round_trip_s
         if await self.ping(to, deadline):
             return True
-        return (
-            connection is not None and connection.usable and connection.session.core.data_at > began
-        )
+        if connection is None or not connection.usable:
+            return False
+        return max(connection.session.core.data_at, connection.session.progress.moved_at) > began
 
     def retire(self, datacenter: str) -> None:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
@@ -291,6 +293,7 @@ class ConnectionPool:
                 if not error.safe_to_retry:
                     raise
             body = with_remaining_wait(body, deadline - connection.loop.time())
+            deadline = _deadline_of_repetition(connection, deadline)
             connection = await self._with_capacity(to, deadline)
             return await connection.call(method, body, deadline, meter=meter)
         except (ProconsulError, TimeoutError) as error:
@@ -447,3 +450,8 @@ class ConnectionPool:
                         if not idle and len(self._broken) < BROKEN_MAX:
                             self._broken[key] = connection.refusals
                     await connection.aclose()
+
+
+def _deadline_of_repetition(failed: PooledConnection, deadline: float) -> float:
+    """A transfer may have outlasted its deadline, so its first repetition keeps the time it has earned."""
+    return max(deadline, min(failed.session.progress.earned_until, failed.loop.time() + CALL_S))

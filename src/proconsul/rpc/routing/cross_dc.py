@@ -33,13 +33,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.rpc")
 
 CALL_S = 15.0
-"""Deadline of a forwarded call. For a blocking query, its waiting time is added."""
+"""How long a forwarded call may make no progress. For a blocking query, its waiting time is added."""
 CROSS_DC_SERVERS_MAX = 3
 """How many servers of another datacenter one call may try."""
 
 
 def deadline_of(request: Any, now: float, limits: BlockingLimits, timeout_s: float = 0.0) -> float:
-    """Returns when a forwarded call that begins at `now` must have its response, on the same clock."""
+    """Returns when a forwarded call that begins at `now` must be making progress, on the same clock."""
     if getattr(request, "min_query_index", 0):
         # The server that answers probably has either our limits or the default ones.
         wait_s = request.max_query_time_ns / 1e9 or max(

@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TypeAlias
 
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
+from proconsul.rpc.heartbeats import caller_stream
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
+from proconsul.rpc.yamux import progress
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
@@ -28,10 +32,6 @@ from proconsul.wire.netrpc import PART_BYTES, TooLargeError, encode_response, re
 log = logging.getLogger("proconsul.rpc")
 
 REQUEST_BYTES_MAX = LARGE_REQUEST_BYTES_MAX
-MESSAGE_S = 60.0
-"""How long one message may take to arrive. Callers give up much earlier."""
-RESPONSE_BYTES_PER_MESSAGE_S = 4 << 20
-"""The peer has `MESSAGE_S` to read a response, and `MESSAGE_S` more for every 4 MiB of it."""
 DISCARD_S = 5.0
 """How long the rest of a refused request may take to arrive."""
 
@@ -69,8 +69,7 @@ class RpcServerSession:
         self._metrics = metrics
         self._shared = shared = shared or SharedLimits()
         self._decoder = request_decoder(request_bytes_max, shared.request_bytes_max)
-        self._deadline: float | None = None
-        """The time by which the current message must be complete."""
+        self._message_began: float | None = None
         self._task: asyncio.Task[object] | None = None
         self._abandoned = False
         self._held = (0, 0)
@@ -84,6 +83,7 @@ class RpcServerSession:
     async def _serve(self) -> None:
         stream = self._stream
         self._task = asyncio.current_task()
+        caller_stream.set(stream if isinstance(stream, YamuxStream) else None)
         try:
             while await self._receive():
                 stream.on_end(self._peer_gone)
@@ -115,15 +115,15 @@ class RpcServerSession:
     async def _receive(self) -> bool:
         """Passes more bytes to the decoder. Returns False at the end of the stream.
 
-        Raises `TimeoutError` if a message takes too long.
+        Raises `TimeoutError` if a message has stalled.
         """
         if self._decoder.idle:
-            self._deadline = None
+            self._message_began = None
             data = await self._stream.read()
         else:
-            if self._deadline is None:
-                self._deadline = asyncio.get_running_loop().time() + MESSAGE_S
-            async with asyncio.timeout_at(self._deadline):
+            if self._message_began is None:
+                self._message_began = asyncio.get_running_loop().time()
+            with until_stalled(self._stream, self._message_began):
                 data = await self._stream.read()
         self._decoder.feed(data)
         return bool(data)
@@ -133,7 +133,7 @@ class RpcServerSession:
         decoder = self._decoder
         if (request := decoder.next()) is None:
             return False
-        self._deadline = None
+        self._message_began = None
         size = len(request.body)
         self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
         if isinstance(self._stream, YamuxStream) and self._stream.broken:
@@ -196,17 +196,35 @@ class RpcServerSession:
             self._task.cancel()
 
 
+@contextmanager
+def until_stalled(stream: PushStream, began: float) -> Iterator[None]:
+    """Raises `TimeoutError` in its block if the message that `began` then (event loop's clock) has stalled.
+
+    Only a multiplexed stream measures progress. Agents use other streams just for short calls.
+    """
+    stall_s = progress.STALL_S
+    extension = None
+    if isinstance(stream, YamuxStream):
+        extension = partial(stream.stalls_at, stall_s)
+    limit = TimeLimit()
+    try:
+        with limit.until(began + stall_s, extension):
+            yield
+    finally:
+        limit.close()
+
+
 async def send_rest(stream: PushStream, parts: list[bytes], shared: SharedLimits) -> None:
     """Writes all parts but the first as the peer reads them, and counts their memory meanwhile.
 
-    Raises `StreamError`, also if the peer does not read them in time.
+    Raises `StreamError`, also if the peer stops reading them.
     """
     size = sum(map(len, parts))
     if size >= COUNTED_RESPONSE_BYTES:
         # The parts in the middle are rows, which all callers with the same response share.
         shared.hold_response(stream, parts[len(parts) // 2], size)
     try:
-        async with asyncio.timeout(MESSAGE_S * (1 + size / RESPONSE_BYTES_PER_MESSAGE_S)):
+        with until_stalled(stream, asyncio.get_running_loop().time()):
             await stream.drain()
             for part in parts[1:]:
                 for start in range(0, len(part), PART_BYTES):

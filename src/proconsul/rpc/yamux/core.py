@@ -2,7 +2,8 @@
 
 Follows hashicorp/yamux with its defaults, as Consul uses it: window 256 KB, backlog 256, a keepalive ping
 every 30 s, which must be answered within 10 s. Unlike there, windows can grow (`yamux.window`), and a ping
-does not time out while other bytes arrive. Every change of a stream's state happens in this file.
+does not time out while other bytes arrive, and a window update of 0 bytes is a heartbeat, which Consul
+ignores. Every change of a stream's state happens in this file.
 
 The states of a stream, depending on who has sent SYN, FIN or RST:
 
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from proconsul.rpc.yamux.pacing import Pacer
 from proconsul.rpc.yamux.window import WINDOW_BYTES_MAX, ReadRate
 from proconsul.runtime.budget import ByteBudget
 from proconsul.util.errors import ProconsulError, WireError
@@ -28,6 +30,8 @@ STREAMS_PER_FRAME = 512
 """A lookup among this many streams costs as much time as a frame, if the peer chooses IDs that collide."""
 DATA_FRAMES = 8
 """A data frame costs as much time as this many other frames, because it wakes the reader of its stream."""
+PACED = 1 << 31
+"""This bit in the value of a ping asks the peer to pace its data, too. Consul counts its pings from 0."""
 
 
 class SessionClosedError(ProconsulError):
@@ -78,6 +82,18 @@ class WindowOpened(Struct, frozen=True):
     acknowledged: bool = False
 
 
+class Heartbeat(Struct, frozen=True):
+    """The peer has nothing to send on the stream yet, but its work for it is making progress."""
+
+    stream_id: int
+
+
+class Acknowledged(Struct, frozen=True):
+    """The peer has received `count` more bytes of the paced data."""
+
+    count: int
+
+
 class RemoteGoAway(Struct, frozen=True):
     """The peer accepts no new streams. Open ones continue."""
 
@@ -94,6 +110,8 @@ YamuxEvent = (
     | StreamEnded
     | StreamReset
     | WindowOpened
+    | Heartbeat
+    | Acknowledged
     | RemoteGoAway
     | SessionFailed
 )
@@ -135,8 +153,12 @@ class SessionCore:
         now: float,
         windows: ByteBudget[object] | None = None,
     ) -> None:
-        """With `windows`, the windows of streams that we open or accept may grow, and are charged to it."""
+        """`windows` is for a session across a WAN, on which both sides pace their bulk data.
+
+        The windows of streams that we open or accept may then grow, and are charged to it.
+        """
         self.config = config
+        self.pacer = None if windows is None else Pacer()
         self._windows = windows
         self._frame_bytes_max = config.window if windows is None else WINDOW_BYTES_MAX
         self.heard_at = self.data_at = now
@@ -157,7 +179,7 @@ class SessionCore:
         """True if there are frames that `receive` has not handled yet. Call it again with b""."""
         self._out: list[bytes] = []
         self._events: list[YamuxEvent] = []
-        self._ping_value = 0
+        self._pings_sent = self._keepalive_number = 0
         self.round_trips_s: tuple[float, ...] = ()
         """The times of the last pings."""
         self._ping_sent_at: float | None = None
@@ -215,6 +237,26 @@ class SessionCore:
             self._frame(wire.DATA, 0, stream_id, count)
             self._out.append(bytes(data) if count == len(data) else bytes(data[:count]))
         return count
+
+    def send_paced(self, stream_id: int, data: bytes | memoryview, now: float) -> int:
+        """Sends at most one chunk of `data`, if the `pacer` allows. Returns the number of bytes."""
+        pacer = self.pacer
+        assert pacer is not None
+        if not pacer.in_flight_bytes and self.has_window(stream_id):
+            pacer.sent(self._send_ping(), 0, now)
+        if count := self.send(stream_id, data[: pacer.next_chunk_bytes(now)]):
+            pacer.sent(self._send_ping(), count, now)
+        return count
+
+    def has_window(self, stream_id: int) -> bool:
+        """True if the peer's window allows the stream to send."""
+        stream = self._streams.get(stream_id)
+        return stream is not None and stream.send_window > 0
+
+    def heartbeat(self, stream_id: int) -> None:
+        """Tells the peer that our work for the stream is making progress."""
+        if (stream := self._streams.get(stream_id)) is not None and not stream.fin_sent:
+            self._frame(wire.WINDOW_UPDATE, 0, stream_id, 0)
 
     def consumed(self, stream_id: int, count: int) -> bool:
         """Reports that the application has read `count` bytes.
@@ -284,10 +326,9 @@ class SessionCore:
             return
         if self.failure is not None:
             return
-        self._ping_value = (self._ping_value + 1) & 0xFFFFFFFF
         self._ping_sent_at = now
         self._ping_deadline = deadline
-        self._frame(wire.PING, wire.SYN, 0, self._ping_value)
+        self._keepalive_number = self._send_ping()
 
     # -- called by the driver
 
@@ -388,6 +429,8 @@ class SessionCore:
                 if stream.send_window > 0xFFFFFFFF:
                     raise WireError("yamux: send window overflow")
                 self._events.append(WindowOpened(header.stream_id))
+            elif stream is not None and not header.flags:
+                self._events.append(Heartbeat(header.stream_id))
         elif header.kind == wire.PING:
             self._handle_ping(header, now)
         else:
@@ -463,12 +506,25 @@ class SessionCore:
         if stream.fin_received and not self._data_left:
             self._finish(stream_id, stream)
 
+    def _send_ping(self) -> int:
+        """Returns the number of the ping. Its value has the low 31 bits of that."""
+        self._pings_sent += 1
+        value = self._pings_sent % PACED | (0 if self.pacer is None else PACED)
+        self._frame(wire.PING, wire.SYN, 0, value)
+        return self._pings_sent
+
     def _handle_ping(self, header: wire.FrameHeader, now: float) -> None:
         if header.flags & wire.SYN:
             self._frame(wire.PING, wire.ACK, 0, header.length)
+            if header.length & PACED and self.pacer is None:
+                self.pacer = Pacer()
             if self._peer_parity and self.round_trips_s:  # The client's pings serve both ends.
                 self._next_keepalive = now + self.config.keepalive_interval_s
-        elif self._ping_sent_at is not None and header.length == self._ping_value:
+            return
+        number = self._pings_sent - (self._pings_sent - header.length) % PACED
+        if self.pacer is not None and (count := self.pacer.acknowledge(number, now)):
+            self._events.append(Acknowledged(count))
+        if self._ping_sent_at is not None and number == self._keepalive_number:
             sample_s = now - self._ping_sent_at
             self.round_trip_s = min(sample_s, self.round_trip_s or sample_s)
             self.round_trips_s = (*self.round_trips_s, sample_s)[-ROUND_TRIPS_KEPT:]

@@ -15,6 +15,8 @@ from typing import NamedTuple
 from proconsul.net.buffer import StreamError, WaiterSet
 from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc.yamux.core import (
+    Acknowledged,
+    Heartbeat,
     RemoteGoAway,
     SessionClosedError,
     SessionCore,
@@ -27,6 +29,7 @@ from proconsul.rpc.yamux.core import (
     YamuxConfig,
     YamuxEvent,
 )
+from proconsul.rpc.yamux.progress import CONNECTION_BYTES_PER_S_MIN, TransferProgress
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
@@ -41,7 +44,7 @@ LOST_STREAMS_MAX = 64
 
 # While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
 # would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at twice that
-# backlog.
+# backlog, and are never paced.
 DATA_BACKLOG_BYTES = 1024 * 1024
 SHORT_DATA_BYTES = 4096
 
@@ -62,7 +65,8 @@ class Budget(NamedTuple):
 class YamuxSession:
     """One multiplexed connection. `on_stream` gets the streams that the peer opens.
 
-    Without `on_stream`, or if it raises `StreamError`, they are reset.
+    Without `on_stream`, or if it raises `StreamError`, they are reset. `on_progress` is called whenever
+    `progress` has grown, and `on_heartbeat` for each heartbeat. Without the latter, heartbeats are ignored.
     """
 
     def __init__(
@@ -74,16 +78,20 @@ class YamuxSession:
         budget: Budget | None = None,
         everywhere: ByteBudget[Holder] | None = None,
         windows: ByteBudget[object] | None = None,
+        on_progress: Callable[[], None] | None = None,
+        on_heartbeat: Callable[[], None] | None = None,
     ) -> None:
+        self.progress = TransferProgress(CONNECTION_BYTES_PER_S_MIN)
+        """The data of all streams, in both directions."""
+        self._on_progress = on_progress
+        self._on_heartbeat = on_heartbeat
         self._budget = budget
         self._everywhere = everywhere
         self._unfinished = self._busy = 0
         self._overloaded = self._catching_up = self._reading_paused = False
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self.lower = stream
-        self.core = SessionCore(
-            YamuxConfig(), client=client, now=self._loop.time(), windows=windows
-        )
+        self.core = SessionCore(YamuxConfig(), client=client, now=self.loop.time(), windows=windows)
         self._streams: dict[int, YamuxStream] = {}
         self._on_stream = on_stream
         self._can_open = WaiterSet()
@@ -96,6 +104,8 @@ class YamuxSession:
         """The bytes that waited for the connection at the last flush, and the data that were sent since."""
         self._held_back: dict[int, None] = {}
         """The IDs of the streams that wait until fewer bytes are queued, the oldest first."""
+        self._released = 0
+        """The ID of the stream that may send although others are held back."""
         self._relieving: asyncio.Task[None] | None = None
         self._arm()
         stream.attach(self)
@@ -132,7 +142,7 @@ class YamuxSession:
 
     def probe(self, timeout_s: float) -> None:
         """Sends a ping, and closes the session if nothing arrives within `timeout_s`."""
-        self.core.ping(self._loop.time(), timeout_s)
+        self.core.ping(self.loop.time(), timeout_s)
         self.flush()
         self._arm()
 
@@ -174,7 +184,7 @@ class YamuxSession:
     # -- Receiver, called by the stream below
 
     def data_received(self, data: bytes) -> None:
-        events = self.core.receive(data, self._loop.time())
+        events = self.core.receive(data, self.loop.time())
         self._heard.wake()
         if events:
             self._handle(events)
@@ -201,13 +211,20 @@ class YamuxSession:
         if queued > DATA_BACKLOG_BYTES and (
             len(data) > SHORT_DATA_BYTES or queued > 2 * DATA_BACKLOG_BYTES
         ):
-            self._held_back[stream_id] = None
-            if self._relieving is None or self._relieving.done():
-                self._relieving = self._loop.create_task(self._relieve())
+            self._hold_back(stream_id)
             return 0
-        sent = self.core.send(stream_id, data)
+        if self.core.pacer is not None and len(data) > SHORT_DATA_BYTES:
+            sent = self._send_paced(stream_id, data)
+        elif (sent := self.core.send(stream_id, data)) > SHORT_DATA_BYTES:
+            self.count_progress(sent)
         self._queued += sent
         return sent
+
+    def count_progress(self, count: int) -> None:
+        """Counts bytes that have arrived here or at the peer. Data that are not paced count when sent."""
+        self.progress.add(count, self.loop.time())
+        if self._on_progress is not None:
+            self._on_progress()
 
     def flush(self) -> None:
         """Writes the bytes that the core has produced."""
@@ -230,7 +247,7 @@ class YamuxSession:
         """Flushes at the end of this loop iteration, together with what is written until then."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self._loop.call_soon(self._flush_now)
+            self.loop.call_soon(self._flush_now)
 
     def account(self, unfinished: int, busy: int) -> None:
         """Adds to the bytes that a stream keeps. Negative numbers mean that it keeps less."""
@@ -263,25 +280,50 @@ class YamuxSession:
 
     # -- inner workings
 
+    def _send_paced(self, stream_id: int, data: bytes | memoryview) -> int:
+        """Streams that compete send one chunk each in turn."""
+        rest = memoryview(data)
+        while rest and (not self._held_back or self._released == stream_id):
+            self._released = 0
+            if not (count := self.core.send_paced(stream_id, rest, self.loop.time())):
+                break
+            rest = rest[count:]
+        if rest and self.core.has_window(stream_id):
+            self._hold_back(stream_id)
+        return len(data) - len(rest)
+
+    def _hold_back(self, stream_id: int) -> None:
+        self._held_back[stream_id] = None
+        if self._relieving is None or self._relieving.done():
+            self._relieving = self.loop.create_task(self._relieve())
+
+    def _awaits_acknowledgement(self) -> bool:
+        pacer = self.core.pacer
+        return not (self.closed or pacer is None or pacer.next_chunk_bytes(self.loop.time()))
+
     async def _relieve(self) -> None:
         """Lets the waiting streams send, one in each loop iteration. Ends with the connection."""
         with suppress(StreamError):
             while self._held_back:
                 self.flush()
                 await self.lower.drain()
+                while self._awaits_acknowledgement():
+                    await self._heard.wait()
                 if self.closed or not self._held_back:
                     return
                 self._queued = self.lower.write_buffer_size
                 stream_id = next(iter(self._held_back))
                 del self._held_back[stream_id]
                 if (stream := self._streams.get(stream_id)) is not None:
+                    self._released = stream_id
                     stream.window_opened()
+                    self._released = 0
                 await asyncio.sleep(0)
 
     def _lose(self, streams: list[YamuxStream], error: StreamError) -> None:
         """Reports the end of the session. Thousands of streams learn of it over several loop iterations."""
         if rest := streams[LOST_STREAMS_MAX:]:
-            self._loop.call_soon(self._lose, rest, error)
+            self.loop.call_soon(self._lose, rest, error)
         for stream in streams[:LOST_STREAMS_MAX]:
             stream.lose(error)
 
@@ -326,6 +368,12 @@ class YamuxSession:
                 case StreamReset(stream_id):
                     if (stream := streams.pop(stream_id, None)) is not None:
                         stream.lose(StreamError("connection reset"))
+                case Acknowledged(count):
+                    self.count_progress(count)
+                case Heartbeat(stream_id):
+                    if (stream := streams.get(stream_id)) is not None and self._on_heartbeat:
+                        stream.heartbeat_at = self.core.heard_at
+                        self._on_heartbeat()
                 case RemoteGoAway():
                     self._can_open.wake()
                 case SessionFailed(reason):
@@ -370,11 +418,11 @@ class YamuxSession:
                 return
             self._timer.cancel()
         self._timer_at = when
-        self._timer = self._loop.call_at(when, self._on_timer)
+        self._timer = self.loop.call_at(when, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._handle(self.core.handle_timer(self._loop.time()))
+        self._handle(self.core.handle_timer(self.loop.time()))
         if not self.closed:
             self.flush()
             self._arm()

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, copy_error
 from proconsul.net.stream import PeerInfo, Receiver
 from proconsul.rpc.yamux.core import SessionClosedError
+from proconsul.rpc.yamux.progress import (
+    COUNTED_BYTES_MIN,
+    QUEUE_FACTOR,
+    STREAM_BYTES_PER_S_MIN,
+    TransferProgress,
+)
 
 if TYPE_CHECKING:
     from proconsul.rpc.yamux.session import YamuxSession
@@ -31,12 +38,18 @@ class YamuxStream:
         self._paused = False
         self._received = self._kept = self._busy = 0
         """Bytes that are not read yet; of an unfinished message; of a request in progress."""
+        self.progress: TransferProgress | None = None
+        """The data in both directions. It is None until a chunk is large enough to count."""
+        self.heartbeat_at = -math.inf
 
     # -- called by the session
 
     def feed(self, data: bytes) -> None:
         self._received += len(data)
         self._session.account(len(data), 0)
+        if len(data) >= COUNTED_BYTES_MIN:
+            self._count_progress(len(data))
+            self._session.count_progress(len(data))
         if self._receiver is None:
             self._buffer.feed(data)
             return
@@ -80,6 +93,23 @@ class YamuxStream:
         self._session.account(unfinished - self._kept, busy - self._busy)
         self._kept = unfinished
         self._busy = busy
+
+    def stalls_at(self, idle_s: float, queued_since: float | None = None) -> float:
+        """Returns when the present message has stalled, unless more bytes move or a heartbeat arrives.
+
+        The connection may be idle for `idle_s`. With `queued_since`, the message may wait behind those of
+        other streams from that time on. Times are on the event loop's clock.
+        """
+        queue_s = idle_s if queued_since is None else QUEUE_FACTOR * idle_s
+        own = -math.inf if queued_since is None else queued_since + queue_s
+        if self.progress is not None:
+            own = max(own, self.progress.stalls_at(queue_s))
+        return max(min(own, self._session.progress.stalls_at(idle_s)), self.heartbeat_at + idle_s)
+
+    def send_heartbeat(self) -> None:
+        """Tells the peer that its call is making progress. Does nothing if the stream has ended."""
+        self._session.core.heartbeat(self.stream_id)
+        self._session.flush_soon()
 
     @property
     def broken(self) -> bool:
@@ -151,6 +181,8 @@ class YamuxStream:
             sent = self._session.send(self.stream_id, data)
         except SessionClosedError as error:
             raise StreamError(str(error)) from error
+        if sent >= COUNTED_BYTES_MIN:
+            self._count_progress(sent)
         if sent < len(data):
             self._backlog.append(memoryview(data)[sent:])
         if flush:
@@ -205,6 +237,8 @@ class YamuxStream:
         while self._backlog:
             data = self._backlog[0]
             sent = self._session.send(self.stream_id, data)
+            if sent >= COUNTED_BYTES_MIN:
+                self._count_progress(sent)
             if sent < len(data):
                 self._backlog[0] = data[sent:]
                 return
@@ -213,6 +247,11 @@ class YamuxStream:
             self._eof_pending = False
             self._eof_sent = True
             self._session.core.end(self.stream_id)
+
+    def _count_progress(self, count: int) -> None:
+        if self.progress is None:
+            self.progress = TransferProgress(STREAM_BYTES_PER_S_MIN)
+        self.progress.add(count, self._session.loop.time())
 
     def _release(self) -> None:
         """Reports that this stream keeps no bytes any more."""

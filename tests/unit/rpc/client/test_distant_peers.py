@@ -14,15 +14,18 @@ from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination, Purpose
-from proconsul.rpc.errors import TransportError
+from proconsul.rpc.errors import DeadlineError, TransportError, complete_by
 from proconsul.rpc.limits import SharedLimits
+from proconsul.rpc.routing.cross_dc import CALL_S
 from proconsul.rpc.server.session import RpcServerSession
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
+from proconsul.rpc.yamux.progress import QUEUE_FACTOR
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.window import WINDOW_BYTES_MAX
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
 from proconsul.wire import yamux as wire
 from tests.support.memory_stream import memory_pair
 
@@ -31,6 +34,7 @@ pytestmark = pytest.mark.virtual_time
 
 SERVER = Destination("dc2", "s1", ("10.0.0.1", 8300))
 ROUND_TRIP_S = 0.16
+MEGABIT_BYTES = 125_000
 
 
 @pytest.fixture(autouse=True, params=[0, 1000], ids=["own streams", "batched"])
@@ -43,11 +47,16 @@ def now() -> float:
 
 
 class Wan:
-    """A pool, and a server that returns as many bytes as it is asked for."""
+    """A pool, and a server that returns as many bytes as it is asked for.
 
-    def __init__(self, scope: TaskScope) -> None:
+    With `next_hop`, the server is in the pool's datacenter, and forwards its calls there.
+    """
+
+    def __init__(self, scope: TaskScope, next_hop: Wan | None = None) -> None:
         self.scope = scope
-        self.pool = ConnectionPool(self, Metrics(), batches=True, is_remote=lambda _: True)
+        self.next_hop = next_hop
+        self.pool = ConnectionPool(self, Metrics(), batches=True, is_remote=lambda _: not next_hop)
+        self.timeout_s = 600.0
         self.bytes_per_s = 1e9
         self.dials = 0
         self.stalled_until: dict[int, float] = {}
@@ -55,9 +64,11 @@ class Wan:
         self.responds_at = 0.0
         self.served: list[str] = []
 
-    async def call(self, method: str = "KVS.Get", size: int = 1) -> float:
+    async def call(self, method: str = "KVS.Get", size: int = 1, sent: int = 0) -> float:
+        """Returns the duration of a call whose response has `size` bytes, and whose request has `sent`."""
         began = now()
-        body = await self.pool.rpc(SERVER, method, msgspec.msgpack.encode(size), began + 600)
+        request = msgspec.msgpack.encode({"size": size, "value": bytes(sent)})
+        body = await self.pool.rpc(SERVER, method, request, began + self.timeout_s)
         assert len(msgspec.msgpack.decode(body)) == size
         return now() - began
 
@@ -80,8 +91,10 @@ class Wan:
 
     async def _respond(self, method: str, body: bytes, _peer: PeerInfo) -> list[bytes]:
         self.served.append(method)
+        if self.next_hop is not None:
+            return [await self.next_hop.pool.rpc(SERVER, method, body, now() + CALL_S)]
         await asyncio.sleep(self.responds_at - now())
-        return [msgspec.msgpack.encode(bytes(msgspec.msgpack.decode(body) or 0))]
+        return [msgspec.msgpack.encode(bytes(msgspec.msgpack.decode(body).get("size", 0)))]
 
     async def _carry(self, source: PushStream, target: PushStream, number: int) -> None:
         def deliver(data: bytes) -> None:
@@ -108,19 +121,156 @@ async def wan() -> AsyncIterator[Wan]:
         await wan.pool.aclose()
 
 
+@pytest.fixture
+def slow(wan: Wan) -> Wan:
+    wan.bytes_per_s = MEGABIT_BYTES
+    wan.timeout_s = CALL_S
+    return wan
+
+
+@pytest.fixture
+async def client(slow: Wan) -> AsyncIterator[Wan]:
+    """A client agent, whose calls pass a follower and the leader before they cross the slow link."""
+    follower = Wan(slow.scope, next_hop=slow)
+    client = Wan(slow.scope, next_hop=follower)
+    client.timeout_s = CALL_S
+    for _ in range(3):
+        await client.call()
+    yield client
+    await client.pool.aclose()
+    await follower.pool.aclose()
+
+
 async def test_a_long_response_takes_few_round_trips_and_frees_its_window(wan: Wan) -> None:
     assert await wan.call(size=8_000_000) < 6 * ROUND_TRIP_S
     assert wan.pool._windows.total == 0
 
 
-async def test_a_full_link_raises_no_alarm_and_queues_only_the_initial_window(wan: Wan) -> None:
+async def test_a_full_link_raises_no_alarm(wan: Wan) -> None:
     wan.bytes_per_s = 20_000
     bulk = asyncio.create_task(wan.call(size=1_500_000))
     await asyncio.sleep(20)
     assert await wan.pool.is_responsive(SERVER, now() + 2)
-    assert await wan.call() < wire.INITIAL_WINDOW / wan.bytes_per_s + 1
+    assert await wan.call() < 3
     await bulk
     assert wan.dials == 1
+
+
+async def test_a_client_gets_a_response_that_takes_longer_than_its_timeout(client: Wan) -> None:
+    assert await client.call(size=3_000_000) > 24
+
+
+async def test_a_client_sends_a_request_that_takes_longer_than_the_servers_timeout(
+    client: Wan, slow: Wan
+) -> None:
+    slow.bytes_per_s = 10_000
+    assert 70 < await client.call("KVS.Apply", sent=700_000) < 75
+
+
+@pytest.mark.parametrize(("count", "size"), [(30, 100_000), (100, 30_000)])
+async def test_concurrent_calls_share_a_link_at_less_than_the_minimum_rate_each(
+    client: Wan, count: int, size: int
+) -> None:
+    assert max(await asyncio.gather(*(client.call(size=size) for _ in range(count)))) < 27
+
+
+@pytest.mark.parametrize("direction", ["size", "sent"])
+async def test_a_short_call_overtakes_bulk_data(slow: Wan, direction: str) -> None:
+    async def transfer() -> None:
+        for _ in range(5):
+            await slow.call("KVS.Apply", **{direction: 256 << 10})
+
+    began = now()
+    bulk = asyncio.gather(transfer(), transfer())
+    await asyncio.sleep(3)  # The first window is sent before the rate is known.
+    while not bulk.done():
+        assert await slow.call() < 1
+    assert now() - began < 1.1 * 10 * (256 << 10) / MEGABIT_BYTES
+
+
+async def test_an_upload_on_a_full_link_raises_no_alarm(slow: Wan) -> None:
+    slow.bytes_per_s = 20_000
+    upload = asyncio.create_task(slow.call("KVS.Apply", sent=500_000))
+    await asyncio.sleep(1)
+    assert await slow.pool.is_responsive(SERVER, now() + 2)
+    await upload
+    assert slow.dials == 1
+
+
+@pytest.mark.parametrize("silent_after_s", [0, 20])
+async def test_a_call_ends_within_15_s_after_its_site_fell_silent(
+    client: Wan, slow: Wan, silent_after_s: float
+) -> None:
+    calls = [asyncio.create_task(caller.call(size=4_000_000)) for caller in (client, slow)]
+    await asyncio.sleep(silent_after_s)
+    slow.stalled_until = dict.fromkeys(range(100), 1e6)
+    began = now()
+    for call in calls:
+        with pytest.raises(ProconsulError, match=r"deadline|keepalive"):
+            await call
+    assert now() - began < CALL_S + 1
+
+
+async def test_a_long_read_is_repeated_if_its_connection_is_forgotten_after_the_deadline(
+    client: Wan, slow: Wan, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.rpc.client.connection.BATCHED_S_MAX", CALL_S)
+    call = asyncio.create_task(client.call(size=3_000_000))
+    await asyncio.sleep(20)
+    slow.stalled_until[1] = 1e6
+    await call
+    assert slow.dials == 2
+
+
+async def test_a_trickled_response_ends_at_the_deadline(slow: Wan) -> None:
+    slow.bytes_per_s = 4000
+    began = now()
+    with pytest.raises(DeadlineError):
+        await slow.call(size=1_000_000)
+    assert now() - began < CALL_S + 2
+
+
+async def test_a_burst_earns_a_trickled_response_only_limited_time(slow: Wan) -> None:
+    call = asyncio.create_task(slow.call(size=3_000_000))
+    await asyncio.sleep(15)
+    slow.bytes_per_s = 4000
+    slow.stalled_until = dict.fromkeys(range(2, 100), 1e6)  # No other connection is better.
+    began = now()
+    with pytest.raises(DeadlineError):
+        await call
+    assert 60 < now() - began < 130
+
+
+async def test_the_bytes_of_another_call_keep_an_unanswered_one_only_for_a_minute(
+    slow: Wan,
+) -> None:
+    slow.bytes_per_s = 10_000
+    bulk = asyncio.create_task(slow.call(size=1_000_000))
+    await asyncio.sleep(1)
+    slow.responds_at = 1e6
+    began = now()
+    with pytest.raises(DeadlineError):
+        await slow.call()
+    assert now() - began == pytest.approx(QUEUE_FACTOR * CALL_S)
+    await bulk
+
+
+async def test_heartbeats_from_another_datacenter_keep_no_call_waiting(slow: Wan) -> None:
+    slow.next_hop = Wan(slow.scope)
+    slow.next_hop.bytes_per_s = MEGABIT_BYTES
+    began = now()
+    with pytest.raises(DeadlineError):
+        await slow.call(size=3_000_000)
+    assert now() - began == pytest.approx(CALL_S)
+    await slow.next_hop.pool.aclose()
+
+
+async def test_a_report_ends_at_its_deadline_although_it_makes_progress(slow: Wan) -> None:
+    deadline = now() + 5
+    request = msgspec.msgpack.encode({"size": 1_000_000})
+    with pytest.raises(DeadlineError):
+        await complete_by(deadline, slow.pool.rpc(SERVER, "Internal.Links", request, deadline))
+    assert now() < deadline + 1
 
 
 @pytest.mark.parametrize("reads", [1, 300])

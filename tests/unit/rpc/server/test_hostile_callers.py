@@ -14,7 +14,7 @@ from proconsul.rpc import limits
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.server import listener as listener_module
-from proconsul.rpc.server import session as server_session
+from proconsul.rpc.yamux import progress
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.util.errors import ProconsulError, WireError
@@ -123,7 +123,7 @@ async def test_a_long_unfinished_message_counts_with_the_memory_of_its_decoder(
 
 
 async def test_a_response_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_session, "MESSAGE_S", 0.05)
+    monkeypatch.setattr(progress, "STALL_S", 0.05)
     service = Large()
     async with service.listening() as listener:
         session = await connected(listener)

@@ -11,9 +11,9 @@ from proconsul.net.tcp import connect
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.limits import SharedLimits
-from proconsul.rpc.server import session as server_session
 from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
+from proconsul.rpc.yamux import progress
 from proconsul.runtime.budget import ByteBudget
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
@@ -104,7 +104,7 @@ async def test_a_server_accepts_the_values_that_its_own_limits_allow() -> None:
 
 
 async def test_a_message_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_session, "MESSAGE_S", 0.05)
+    monkeypatch.setattr(progress, "STALL_S", 0.05)
     async with Service().listening() as listener:
         stream = await dialled(listener)
         assert await RpcClientStream(stream).call("Test.Echo", b"\x05") == b"\x05"
