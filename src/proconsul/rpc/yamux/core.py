@@ -239,11 +239,16 @@ class SessionCore:
         return count
 
     def send_paced(self, stream_id: int, data: bytes | memoryview, now: float) -> int:
-        """Sends at most one chunk of `data`, if the `pacer` allows. Returns the number of bytes."""
+        """Sends at most one chunk of `data`, if the `pacer` allows. Returns the number of bytes.
+
+        After 0, write the output, and try again as soon as the `pacer` allows a chunk.
+        """
         pacer = self.pacer
         assert pacer is not None
-        if not pacer.in_flight_bytes and self.has_window(stream_id):
+        if pacer.needs_base(now) and not pacer.in_flight_bytes:
+            # In one TLS record with a chunk, this ping would arrive only with the end of that record.
             pacer.sent(self._send_ping(), 0, now)
+            return 0
         if count := self.send(stream_id, data[: pacer.next_chunk_bytes(now)]):
             pacer.sent(self._send_ping(), count, now)
         return count

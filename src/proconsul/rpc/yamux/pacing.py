@@ -16,7 +16,9 @@ from proconsul.rpc.yamux.window import WINDOW_BYTES_MAX
 from proconsul.wire.yamux import INITIAL_WINDOW
 
 QUEUE_S = 0.25
-"""The delay that bulk data may add. On a distant link it is one round trip, to keep up with slow start."""
+"""The delay that bulk data may add."""
+QUEUE_ROUND_TRIPS = 2
+"""A distant link gets this delay instead, so that the limit stays ahead of TCP's slow start."""
 CHUNK_BYTES_MIN = 8 << 10
 CHUNKS_PER_LIMIT = 16
 LIMIT_BYTES_MIN = 2 * CHUNK_BYTES_MIN
@@ -43,15 +45,19 @@ class Pacer:
         """The round-trip time without a queue of ours."""
         self._base_at = -math.inf
 
+    def needs_base(self, now: float) -> bool:
+        """True if a ping without a chunk is due, which must be sent while nothing is in flight."""
+        return now > self._base_at + BASE_AGE_S_MAX
+
     def next_chunk_bytes(self, now: float) -> int:
         """Returns the size of the chunk that may be sent now, or 0."""
         in_flight = self.in_flight_bytes
-        if in_flight >= self._limit_bytes or (in_flight and now > self._base_at + BASE_AGE_S_MAX):
+        if in_flight >= self._limit_bytes or (in_flight and self.needs_base(now)):
             return 0
         return max(CHUNK_BYTES_MIN, int(self._limit_bytes) // CHUNKS_PER_LIMIT)
 
     def sent(self, number: int, chunk_bytes: int, now: float) -> None:
-        """Notes the ping that follows a chunk. While nothing is in flight, begin with an empty chunk."""
+        """Notes a ping, and the size of the chunk that it follows."""
         self.in_flight_bytes += chunk_bytes
         self._pings.append(_Ping(number, now, chunk_bytes, self.in_flight_bytes))
         if not self.in_flight_bytes:
@@ -74,7 +80,7 @@ class Pacer:
             self._base_s = round_trip_s
             return
         self._base_s = min(self._base_s, round_trip_s)
-        target_s = self._base_s + max(QUEUE_S, self._base_s)
+        target_s = self._base_s + max(QUEUE_S, QUEUE_ROUND_TRIPS * self._base_s)
         limit = in_flight_bytes * target_s / round_trip_s if round_trip_s else math.inf
         if round_trip_s <= target_s:  # The sender may just have had little to send.
             limit = max(limit, self._limit_bytes)
