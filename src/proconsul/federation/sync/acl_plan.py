@@ -70,7 +70,10 @@ class AclPlanner:
                     gone.append(key.removeprefix(kind.prefix))
                 yield
             _delete(plan, replicated, gone + replicated.superseded(rows))
-            _write(plan, replicated, [*replicated.displaced(rows), *rows])
+            # A deleted row has given up its name, and writing it under another one would bring it back.
+            deleted = set(gone)
+            displaced = [row for row in replicated.displaced(rows) if id_of(row) not in deleted]
+            _write(plan, replicated, [*displaced, *rows])
         return plan
 
     def plan_urgent(self, difference: TreeDifference) -> Steps[Plan]:

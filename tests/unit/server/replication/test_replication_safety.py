@@ -144,6 +144,22 @@ async def test_deletions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert secret not in caplog.text
 
 
+async def test_a_deleted_policy_stays_deleted_when_a_new_one_has_its_name() -> None:
+    async with federated() as pair:
+        primary = pair.primary
+        old = await primary.rpc(methods.ACL_POLICY_SET, policy=t.ACLPolicy(name="ops", rules=RULES))
+        await pair.converged()
+        await pair.secondary.stop()
+        await primary.rpc(methods.ACL_POLICY_DELETE, policy_id=old.id)
+        await primary.rpc(methods.ACL_POLICY_SET, policy=t.ACLPolicy(name="ops"))
+        states = []
+        pair.on_commit = lambda datacenter: states.append(datacenter.rows())
+        await pair.restart_secondary()
+        await pair.converged()
+        assert states
+        assert not [rows for rows in states if ("policy", old.id) in rows]
+
+
 async def test_services_that_a_failover_links_change_their_protocol() -> None:
     async with federated() as pair:
         primary = pair.primary
