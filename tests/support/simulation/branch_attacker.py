@@ -12,7 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.domain.base import encode
+from proconsul.domain.base import decode, encode
+from proconsul.domain.federation.sync import ChangesResponse, UnitChangesRequest
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.net import tcp, trust
 from proconsul.net.stream import PushStream
@@ -22,13 +23,18 @@ from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Destination, Purpose
 from proconsul.rpc.grpc.call import TOKEN_KEY, GrpcError
 from proconsul.rpc.grpc.client import GrpcClient
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.methods import METHODS, REPLICATION_CHANGES
 from proconsul.rpc.table import Method
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.server.grpc.services import GrpcServices
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError, RemoteError
-from tests.support.simulation.hostile_requests import RequestGenerator, targets_at
+from tests.support.simulation.hostile_requests import (
+    UNITS,
+    RequestGenerator,
+    request_for_all,
+    targets_at,
+)
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 
@@ -50,6 +56,7 @@ class BranchAttacker:
     def __init__(self, machine: Machine, token: str, seed: int = 0) -> None:
         self.identity = (machine.data / defaults.AGENT_CERT_FILE).read_text()
         """The certificate chain, followed by its key."""
+        self.datacenter = machine.datacenter
         self.token = token
         self.purpose = Purpose.RPC_MULTI
         """The protocol of its calls."""
@@ -68,13 +75,25 @@ class BranchAttacker:
         variants: int = 8,
     ) -> list[Attempt]:
         """Sends a plain request of each method, and random ones of those that a branch may call."""
-        generator = RequestGenerator(targets_at(server, self.token), self.identity, self._rng)
+        targets = targets_at(server, self.token, self.datacenter)
+        methods = list(METHODS.values() if methods is None else methods)
+        if REPLICATION_CHANGES in methods:
+            known = [self.request_for_rows(server, kinds).known for kinds in UNITS]
+            targets["UnitChangesRequest.known"] = known
+        generator = RequestGenerator(targets, self.identity, self._rng)
         calls = [
             (method.name, encode(generator.request(method, datacenter, is_plain=not number)))
-            for method in (METHODS.values() if methods is None else methods)
+            for method in methods
             for number in range(1 + variants * bool(method.branch))
         ]
         return self.send(server, calls)
+
+    def request_for_rows(self, server: Machine, kinds: list[str]) -> UnitChangesRequest:
+        """Asks for the digests of its view, and returns the request that gets all its rows."""
+        request = request_for_all(self.datacenter, kinds, self.token)
+        attempt = self.call(server, REPLICATION_CHANGES, request)
+        earlier = None if attempt.error else decode(attempt.received, ChangesResponse)
+        return request_for_all(self.datacenter, kinds, self.token, earlier)
 
     def send(self, server: Machine, calls: list[tuple[str, bytes]]) -> list[Attempt]:
         """Sends (method, body) in order. It stops if the server does not accept the connection."""

@@ -11,8 +11,10 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.base import non_optional, raw_bytes
 from proconsul.domain.enrolment.agent_ca import SignedRequest
+from proconsul.domain.federation.sync import ChangesResponse, KnownRows, RowKind, UnitChangesRequest
 from proconsul.domain.mesh.config_entries.kinds import ProxyConfigEntry
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import sign_request
@@ -24,6 +26,10 @@ from tests.support.simulation.thief import ca_state
 VICTIM = "victim"
 """The name of all objects that `plant_victims` creates."""
 DEPTH_MAX = 4
+UNITS = (
+    ["acl-policies", "acl-roles", "acl-tokens"],
+    ["config-entries", "intentions", "directories"],
+)
 _WAITS = ("min_query_index", "max_query_time_ns")
 _fields = cache(msgspec.structs.fields)
 
@@ -44,10 +50,31 @@ def plant_victims(primary: Machine, secret: str) -> None:
     assert primary.http("POST", "/v1/query", query)
 
 
-def targets_at(server: Machine, token: str) -> dict[str, Sequence[Any]]:
+def request_for_all(
+    site: str, kinds: list[str], token: str = "", earlier: ChangesResponse | None = None
+) -> UnitChangesRequest:
+    """Returns a valid request of `Replication.Changes`, by which a site says that all its buckets are empty.
+
+    It gets only digests, unless it has those of an `earlier` response.
+    """
+    shares = [row.share for row in (earlier and earlier.shares) or ()]
+    digests = {share.prefix: share.version.digest for share in shares}
+    buckets = raw_bytes(bytes(range(256)))
+    return UnitChangesRequest(
+        token=token,
+        datacenter="dc1",
+        site=site,
+        kinds=kinds,
+        capabilities=THIS_BUILD.capabilities.to_tag(),
+        known=[KnownRows(kind.prefix, digests.get(kind.prefix, ""), buckets) for kind in RowKind],
+    )
+
+
+def targets_at(server: Machine, token: str, site: str) -> dict[str, Sequence[Any]]:
     """Returns values by `field` or `Struct.field`. The first ones together make valid requests.
 
-    It reads the IDs from the server's memory, as if the attacker had guessed them all.
+    It reads the IDs from the server's memory, as if the attacker had guessed them all. `site` is the
+    attacker's datacenter.
     """
     tables = server_of(server).store.tables
     rows = [row for table in tables.rows.values() for row in table.values()]
@@ -69,6 +96,9 @@ def targets_at(server: Machine, token: str) -> dict[str, Sequence[Any]]:
             "intruder"
         ],
         "RevokeRequest.key Intention.source_datacenter": [""],
+        "site": [site, site, *datacenters],
+        "UnitChangesRequest.kinds": [*UNITS, ["live-tokens"], [*UNITS[0], *UNITS[1]]],
+        "UnitChangesRequest.capabilities": [THIS_BUILD.capabilities.to_tag()],
         "services": [(VICTIM,)],
         "address": ["192.0.2.66"],
         "RaftRemovePeerRequest.address": [f"{server.address}:8300"],

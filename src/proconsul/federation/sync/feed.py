@@ -8,7 +8,7 @@ Trees share their unchanged parts, so keeping a state costs only as much as has 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -75,9 +75,9 @@ class Feed:
         self._quiet_s = quiet_s
         self._changed = Signal()
         self._changes = 0
-        self._sent: dict[str, tuple[Offer, asyncio.TimerHandle]] = {}
+        self._sent: dict[Hashable, tuple[Offer, asyncio.TimerHandle]] = {}
 
-    def last_sent(self, site: str) -> Offer | None:
+    def last_sent(self, site: Hashable) -> Offer | None:
         """Returns the state in a site's last response, until its next request or for `PIN_S`."""
         return self._sent[site][0] if site in self._sent else None
 
@@ -93,10 +93,11 @@ class Feed:
         self.wake()
 
     async def respond(
-        self, site: str, request: ChangesRequest, present: Callable[[], Awaitable[Offer]]
+        self, site: Hashable, request: ChangesRequest, present: Callable[[], Awaitable[Offer]]
     ) -> ChangesResponse:
         """Returns the response for a site. `present()` returns its offer of the present state.
 
+        `site` must differ for a caller that may no longer see what was sent to it, since it gets the rest.
         Raises the errors of `present`, and `WireError`.
         """
         context = self._context
@@ -127,7 +128,7 @@ class Feed:
             for row in trees
         ]
 
-    def _unpin(self, site: str) -> Offer | None:
+    def _unpin(self, site: Hashable) -> Offer | None:
         if site not in self._sent:
             return None
         offer, timer = self._sent.pop(site)

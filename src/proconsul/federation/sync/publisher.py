@@ -237,7 +237,7 @@ class ChangePublisher:
                 self.progressed.fire()
             return offer
 
-        response = await unit.feed.respond(site.name, request, present)
+        response = await unit.feed.respond(site, request, present)
         shares = response.shares or []
         is_long = request.target or not all(is_nil(row.raw_digests) for row in shares)
         if RowKind.TOKENS in kinds and is_long:
@@ -269,7 +269,7 @@ class ChangePublisher:
         earlier = unit.positions.get(site)
         if earlier and earlier.stored == stored:
             position.sequence = position.compared = earlier.sequence
-        position.note(unit.feed.last_sent(site.name))  # Under constant writes, it is never current.
+        position.note(unit.feed.last_sent(site))  # Under constant writes, it is never current.
         unit.positions[site] = position
         self.progressed.fire()
         return position
