@@ -14,10 +14,11 @@ from typing import Any
 import msgspec
 
 from proconsul.dev import netns
-from proconsul.domain.base import encode
+from proconsul.domain.base import decode, encode
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.sync import ChangesResponse
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.membership.protocol import Hello
 from proconsul.federation.membership.summary import BUCKETS
@@ -25,11 +26,13 @@ from proconsul.host.setup.saved_state import SavedState
 from proconsul.net import trust
 from proconsul.pki import agent_ca, ca
 from proconsul.rpc.dialer import Purpose
+from proconsul.rpc.methods import REPLICATION_CHANGES
 from proconsul.rpc.table import Method
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.util import defaults
-from proconsul.wire.netrpc import encode_request
+from proconsul.wire.netrpc import encode_request, response_decoder
 from tests.e2e.setup_federation import GET, Node
+from tests.support.simulation.hostile_requests import UNITS, request_for_all
 
 TIMEOUT_S = 30.0
 
@@ -65,6 +68,23 @@ class StolenServer:
         with self._dial(Purpose.RPC_SINGLE) as stream:
             stream.sendall(encode_request(method.name, 1, encode(request)))
             return stream.recv(65536)
+
+    def read_acls(self, site: str, token: str) -> bytes:
+        """Requests all ACLs in the name of a site. Returns the response with the rows, or the error."""
+        earlier = None
+        with self._dial(Purpose.RPC_SINGLE) as stream:
+            responses = response_decoder()
+            for number in (1, 2):
+                body = encode(request_for_all(site, UNITS[0], token, earlier))
+                stream.sendall(encode_request(REPLICATION_CHANGES.name, number, body))
+                while (response := responses.next()) is None:
+                    data = stream.recv(65536)
+                    assert data, "dc1 has closed the connection"
+                    responses.feed(data)
+                if response.error:
+                    return response.error.encode()
+                earlier = decode(response.body, ChangesResponse)
+        return encode(earlier)
 
     @property
     def roles(self) -> Roles:

@@ -150,6 +150,12 @@ def _steal_secrets(sites: Sites) -> None:
     assert not sites.branch.gets_snapshot(sites.token)
     assert sites.member.gets_snapshot(sites.token)
 
+    own_view = sites.branch.read_acls("shop7", sites.token)
+    assert b"global-management" in own_view
+    assert sites.token.encode() not in own_view
+    assert b"Permission denied" in sites.branch.read_acls("dc2", sites.token)
+    assert sites.token.encode() in sites.member.read_acls("dc2", sites.token)
+
 
 def _run_a_command_in_a_sidecar(sites: Sites) -> None:
     trace = sites.client.shell.directory / "owned"

@@ -143,6 +143,8 @@ def test_no_method_and_no_protocol_harms_the_primary(federation: Federation) -> 
     assert_only_rpc_and_introductions(attacker, federation["s1"])
     observer.assert_unharmed(attempts)
     assert_confined(attempts)
+    changes = next(row for row in attempts if row.name == methods.REPLICATION_CHANGES.name)
+    assert b"global-management" in changes.received
 
 
 @pytest.mark.slow
@@ -220,7 +222,7 @@ def test_the_same_requests_from_a_full_member_steal_and_change(federation: Feder
     }  # fmt: skip
     leaking = {
         "ACL.AuthMethodRead", "ACL.TokenBatchRead", "Enrolment.GossipKeys", "Health.ServiceNodes", "KVS.Get",
-        "PreparedQuery.List", "Session.List",
+        "PreparedQuery.List", "Replication.Changes", "Session.List",
     }  # fmt: skip
     assert observer.leaks(a for a in attempts if a.name in leaking).keys() == leaking
 
