@@ -1,6 +1,7 @@
 """Random valid histories in a primary, with outages, token changes, wipes and restores.
 
 The secondary must converge, and must never lose a row that the primary kept. By default the seeds are fixed.
+Each history runs with a primary that sends changes, with one that sends lists, and with upgrades and downgrades.
 
     FUZZ_SECONDS   runs for this long with random seeds
     FUZZ_SEED      repeats one history
@@ -20,6 +21,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import FederationState
@@ -84,8 +86,9 @@ def random_entry(rng: random.Random) -> dict[str, Any]:
 class History:
     """Makes the changes and the faults, and checks the secondary after each of its commits."""
 
-    def __init__(self, pair: Pair, rng: random.Random) -> None:
+    def __init__(self, pair: Pair, rng: random.Random, releases: list[Any]) -> None:
         self.pair = pair
+        self.releases = releases
         self.rng = rng
         self.tokens: list[tuple[str, t.ACLPolicy]] = []
         self.ids = [pair.new_id() for _ in range(6)]
@@ -112,6 +115,8 @@ class History:
         steps += [self.federation_state, self.rotate, self.restore, self.wipe, self.heal]
         if self.pair.primary.config.acl.enabled:
             steps += [self.policy, self.role, self.token, self.replication_token] * 2
+        if len(self.releases) > 1:
+            steps += [self.replace_primary] * 3
         for _ in range(60):
             with suppress(ProconsulError):  # The primary refuses changes that are not valid.
                 await self.rng.choice(steps)()
@@ -222,6 +227,9 @@ class History:
             case _:
                 await self.pair.restart_secondary()
 
+    async def replace_primary(self) -> None:
+        self.pair.primary_release = self.rng.choice(self.releases)
+
     async def replication_token(self) -> None:
         """Sets another token, or weakens the last one just while the lists change."""
         rng = self.rng
@@ -273,7 +281,7 @@ class History:
         self.removed = STAND_INS - self.theirs.keys()
 
 
-async def run_history(seed: int) -> None:
+async def run_history(seed: int, releases: list[Any]) -> None:
     rng = random.Random(seed)
     acl = rng.choice(
         (
@@ -285,14 +293,15 @@ async def run_history(seed: int) -> None:
         )
     )
     async with federated(seed, acl, ca_config=rng.choice(({}, {"ClusterID": MASTER}))) as pair:
-        await History(pair, rng).run()
+        pair.primary_release = releases[0]
+        await History(pair, rng, releases).run()
 
 
 def seeds() -> Iterator[int]:
     if seed := os.environ.get("FUZZ_SEED"):
         yield int(seed)
     elif SECONDS:
-        deadline = time.monotonic() + SECONDS
+        deadline = time.monotonic() + SECONDS / 3
         while time.monotonic() < deadline:
             yield random.SystemRandom().randrange(1 << 32)
     else:
@@ -302,14 +311,17 @@ def seeds() -> Iterator[int]:
 @pytest.mark.virtual_time
 @pytest.mark.extended
 @pytest.mark.timeout(SECONDS + 900)
+@pytest.mark.parametrize(
+    "releases", [[THIS_BUILD], [BASELINE], [BASELINE, THIS_BUILD]], ids=["changes", "lists", "both"]
+)
 async def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
-    caplog: pytest.LogCaptureFixture,
+    caplog: pytest.LogCaptureFixture, releases: list[Any]
 ) -> None:
     caplog.set_level(logging.INFO if "FUZZ_SEED" in os.environ else logging.CRITICAL, "proconsul")
     count = 0
     for seed in seeds():
         try:
-            await run_history(seed)
+            await run_history(seed, releases)
         except Exception as error:
             error.add_note(f"FUZZ_SEED={seed}")
             raise
