@@ -13,6 +13,7 @@ from unittest import mock
 from proconsul.domain.branch_config import entries
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys import obstacles
+from proconsul.federation.sync import acl_plan, feed, publisher, replica
 from proconsul.gitops import ownership
 
 _DIAL_DIRECTLY = """
@@ -60,3 +61,67 @@ def edit_freezes_copies() -> AbstractContextManager[object]:
         return original(share, [row for row in provenance if row.prefix == share.prefix])
 
     return mock.patch.object(obstacles, "_descended", with_same_prefix)
+
+
+# No release had the following faults. Each breaks one promise of the synchronisation (ADR 91).
+
+
+def commands_commit_one_by_one() -> AbstractContextManager[object]:
+    """A site shows a part of a change."""
+    commit = replica.commit_batch
+
+    async def one_by_one(context: Any, commands: list[Any]) -> list[str]:
+        return [reason for command in commands for reason in await commit(context, [command])]
+
+    return mock.patch.object(replica, "commit_batch", one_by_one)
+
+
+def live_token_is_deleted_early() -> AbstractContextManager[object]:
+    """During a long transfer, a site also deletes a token that still exists."""
+    plan_urgent = acl_plan.AclPlanner.plan_urgent
+
+    def with_another(planner: Any, difference: Any) -> Any:
+        plan = yield from plan_urgent(planner, difference)
+        if plan.commands:
+            kind = acl_plan.RowKind.TOKENS
+            last = max(row.key for row in difference.local[kind].rows.values())
+            acl_plan._delete(plan, planner._kinds[kind], [last.removeprefix(kind.prefix)])
+        return plan
+
+    return mock.patch.object(acl_plan.AclPlanner, "plan_urgent", with_another)
+
+
+def primary_repeats_an_old_state() -> AbstractContextManager[object]:
+    """Now and then, the primary offers a site a state that it has offered before."""
+    respond = feed.Feed.respond
+    offers: dict[object, list[Any]] = {}
+
+    async def with_old_offers(self: Any, site: Any, request: Any, present: Any) -> Any:
+        async def present_or_old() -> Any:
+            earlier = offers.setdefault((self, site), [])
+            earlier.append(await present())
+            return earlier[-20 if len(earlier) > 60 and not request.target else -1]
+
+        return await respond(self, site, request, present_or_old)
+
+    return mock.patch.object(feed.Feed, "respond", with_old_offers)
+
+
+def compared_counts_as_arrived() -> AbstractContextManager[object]:
+    """The primary counts a state as arrived once it has compared a site with it."""
+
+    def note(position: Any, offer: Any) -> None:
+        if offer:
+            position.sequence = position.compared = max(position.sequence, offer.sequence)
+
+    return mock.patch.object(publisher._Position, "note", note)
+
+
+def equal_rows_are_written_again() -> AbstractContextManager[object]:
+    """A site commits each single change twice, which changes nothing."""
+    commit = replica.commit_alone
+
+    async def twice(context: Any, command: Any) -> bool:
+        return await commit(context, command) and await commit(context, command)
+
+    return mock.patch.object(replica, "commit_alone", twice)

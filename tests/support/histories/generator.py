@@ -85,6 +85,20 @@ SITE_LAYOUTS = {
     "readers:relay single:branch:outbound-only:often-offline": 3,
     "readers:relay gateway:outbound-only:often-offline": 1,
 }
+REPLICATION_WEIGHTS = {
+    "restore": 6, "snapshot": 2, "promote": 4, "force": 2, "elect": 8, "cut": 5, "power_off": 3, "confine": 6,
+    "revoke": 1, "lose_state": 1, "wait": 2,
+}  # fmt: skip
+REPLICATION_SEEDS = range(600_000, 700_000)
+"""These histories have only those steps, constant changes of entries and ACLs, and narrow links."""
+REPLICATION_LAYOUTS = {
+    "three:relay single:relay single:branch": 3,
+    "single:relay three:relay single:branch": 2,
+    "single:relay single:relay three:branch": 2,
+    "single:relay single:relay single:branch": 1,
+    "single:relay single:relay single single:branch": 2,
+}
+REPLICATION_PAUSES_S = (0, 0, 1, 1, 2, 5, 15)
 SITE_OPTIONS = ("branch", "outbound-only", "often-offline")
 SITE_STEPS = 5
 ROTATIONS = ("rotate", "rotate_mesh", "rotate_gossip")
@@ -197,8 +211,14 @@ def generate(seed: int, length: int = 12) -> History:
         shapes = tuple(layout.split())
         weights = SITE_WEIGHTS
         length = min(length, SITE_STEPS)
-    generator = _Generator(rng, History(seed, shapes, ()))
     pauses_s = BRANCH_PAUSES_S if seed in BRANCH_SEEDS or seed in SITE_SEEDS else PAUSES_S
+    if seed in REPLICATION_SEEDS:
+        (layout,) = rng.choices(list(REPLICATION_LAYOUTS), list(REPLICATION_LAYOUTS.values()))
+        shapes = tuple(layout.split())
+        weights = REPLICATION_WEIGHTS
+        length = min(length, BRANCH_STEPS)
+        pauses_s = REPLICATION_PAUSES_S
+    generator = _Generator(rng, History(seed, shapes, ()))
     steps: list[str] = []
     while len(steps) < length:
         if step := generator.step(weights):

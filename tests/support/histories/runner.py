@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 
 from tests.support.histories import invariants
@@ -13,7 +13,14 @@ from tests.support.histories.branches import Branches
 from tests.support.histories.budgets import OUTAGES_S, Budgets
 from tests.support.histories.clients import Clients
 from tests.support.histories.disk_steps import DiskSteps
-from tests.support.histories.generator import FAULTS, LATER_SEEDS, RELAY_SEEDS, SITE_SEEDS, History
+from tests.support.histories.generator import (
+    FAULTS,
+    LATER_SEEDS,
+    RELAY_SEEDS,
+    REPLICATION_SEEDS,
+    SITE_SEEDS,
+    History,
+)
 from tests.support.histories.innocent import InnocentEvents
 from tests.support.histories.innocent_generator import INNOCENT_SEEDS
 from tests.support.histories.intent.checks import IntentChecks
@@ -24,6 +31,8 @@ from tests.support.histories.optional import OptionalFeatures
 from tests.support.histories.outcome import Outcome
 from tests.support.histories.preconditions import Impossible
 from tests.support.histories.refusals import Circumstances, is_expected
+from tests.support.histories.replicated_writes import ReplicatedWrites, narrow_links
+from tests.support.histories.replication import ReplicationChecks
 from tests.support.histories.routes import RETURN_S, SWITCH_S
 from tests.support.histories.sites import Sites
 from tests.support.histories.steps import Steps
@@ -45,15 +54,17 @@ SPREAD_S = 5
 
 def play(history: History) -> Outcome:
     outcome = Outcome(history)
-    with simulate(history.seed) as federation:
+    links = narrow_links(history.seed) if history.seed in REPLICATION_SEEDS else nullcontext()
+    with links, simulate(history.seed) as federation:
         federation.options = history.features
         run = _Run(federation, outcome)
         try:
-            run.build_datacenters()
-            if history.seed in INTENT_SEEDS:
-                run.play_against_intent()
-            else:
-                run.play_under_load()
+            with run.replication.observing():
+                run.build_datacenters()
+                if history.seed in INTENT_SEEDS:
+                    run.play_against_intent()
+                else:
+                    run.play_under_load()
             run.verify()
         except (AssertionError, SafetyViolation) as error:
             run.failures.append(str(error) or repr(error))
@@ -80,6 +91,12 @@ class _Run:
         )
         self._steps = Steps(self._ledger, self._operator)
         self._optional = OptionalFeatures(self._ledger)
+        self.replication = ReplicationChecks(self._ledger)
+        self._writes = (
+            ReplicatedWrites(self._ledger, self.replication, outcome.history.seed)
+            if outcome.history.seed in REPLICATION_SEEDS
+            else None
+        )
         self._has_faults = False
         self._pruned = 0
         self._routes = self._operator.routes
@@ -120,6 +137,7 @@ class _Run:
         outcome.counts |= self._sites.counts if self._sites else {}
         outcome.counts["peerings"] = self._optional.peerings
         outcome.counts |= self._optional.shared_keys.counts
+        outcome.counts |= self.replication.counts
         outcome.excuses = sorted({e.name for site in ledger.copies.values() for e in site.excuses})
 
     def verify(self) -> None:
@@ -128,6 +146,7 @@ class _Run:
         require(not crashes, "".join(crashes[:1]))
         self._clients.verify()
         self._optional.shared_keys.verify()
+        self.replication.verify()
         if self._sites:
             self._sites.verify()
         with without_retry():
@@ -219,6 +238,7 @@ class _Run:
         for step in (*self._outcome.history.steps, "calm +0"):
             self._note(step)
             self._optional.shared_keys.note(step)
+            self.replication.note(step)
             kind, *arguments, pause_s = step.split()
             try:
                 getattr(events, kind)(*arguments)
@@ -237,6 +257,7 @@ class _Run:
         commands = [action.split() for action in actions.split(" & ")]
         self._note(step)
         self._optional.shared_keys.note(step)
+        self.replication.note(step)
         self._disk_steps.save_disks(self._returning)
         self._clients.hurry()
         was_calm = not self._circumstances.unsettled
@@ -245,6 +266,9 @@ class _Run:
         is_timed = step.startswith("cut_link") and self._is_working()
         for copies in self._ledger.copies.values():
             copies.observe()
+        if self._writes:
+            self._writes.start()
+            self._federation.sleep(1)  # The step then meets transfers.
         self._federation.network.kernel.run_concurrently(
             *(partial(self._attempt, *words, is_alone=len(commands) == 1) for words in commands)
         )
@@ -258,6 +282,8 @@ class _Run:
             self._branches.attack(is_working=was_calm and not self._has_faults)
         self._ledger.start_writes()
         self._optional.shared_keys.start_writes()
+        if self._writes:
+            self._writes.start()
         self._federation.sleep(float(pause_s))
         self._prune()
         self._note_agreement()
@@ -374,6 +400,8 @@ class _Run:
         self._federation.sleep(SPREAD_S)
         self._budgets.suspend()
         with without_retry():
+            if self._writes:
+                self.replication.copies_rest()
             invariants.calls_follow(self._ledger, "deny")
             invariants.calls_follow(self._ledger, "allow")
             if self._branches:
@@ -426,4 +454,5 @@ class _Run:
         self._optional.converge()
         self._optional.shared_keys.copies_agree()
         invariants.calls_follow(ledger, "allow")
+        self.replication.copies_agree()
         invariants.status_is_green(ledger)

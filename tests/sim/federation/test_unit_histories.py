@@ -1,0 +1,54 @@
+"""Each state of a unit at a site is its view of a state that a primary had, and the checks can fail."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support import planted_faults
+from tests.support.histories.generator import (
+    REPLICATION_SEEDS,
+    REPLICATION_WEIGHTS,
+    History,
+    generate,
+)
+from tests.support.histories.runner import play
+
+SHORT = History.parse("600000 single:relay single:branch; wait +2")
+SYMPTOMS = {
+    planted_faults.commands_commit_one_by_one: "that no primary has had",
+    planted_faults.live_token_is_deleted_early: "that no primary has had",
+    planted_faults.primary_repeats_an_old_state: "of an earlier state than it has had",
+    planted_faults.compared_counts_as_arrived: "that count as arrived",
+    planted_faults.equal_rows_are_written_again: "two changes have cost these commands",
+}
+
+
+@pytest.mark.parametrize(
+    "history",
+    [
+        pytest.param(SHORT, id="short", marks=pytest.mark.extended),
+        *(
+            pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak)
+            for seed in REPLICATION_SEEDS[:5]
+        ),
+    ],
+)
+def test_sites_have_only_states_that_a_primary_had(history: History) -> None:
+    outcome = play(history)
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)
+    assert all(outcome.counts[name] for name in ("site states", "arrivals", "pending"))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("plant", SYMPTOMS, ids=lambda plant: plant.__name__)
+def test_a_planted_fault_is_found(plant: Any) -> None:
+    with plant():
+        assert SYMPTOMS[plant] in play(SHORT).failure
+
+
+def test_these_histories_have_every_kind_of_step() -> None:
+    kinds = {step.split()[0] for seed in REPLICATION_SEEDS[:30] for step in generate(seed).steps}
+    assert kinds == {*REPLICATION_WEIGHTS, "repair"}
