@@ -13,6 +13,7 @@ from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
 from proconsul.domain.api.json_decode import decode_service_definition, decode_struct
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.log.guard import RAFT_FEATURES, features_needed
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.server.config import ServerConfig
@@ -81,6 +82,8 @@ def raft_config(raft: RaftSection) -> RaftConfig:
         snapshot_interval_s=raft.snapshot_interval_s,
         trailing_logs=raft.trailing_logs,
         pre_vote=not raft.prevote_disabled,
+        features=RAFT_FEATURES,
+        features_needed=features_needed,
     )
 
 

@@ -27,7 +27,11 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server import departure, lost_state
 from proconsul.server.bootstrap import bootstrap_alone
 from proconsul.server.config import ServerConfig
-from proconsul.server.downgrade import snapshot_at_first_use, snapshot_before_stop
+from proconsul.server.downgrade import (
+    drain_before_stop,
+    snapshot_at_first_use,
+    snapshot_before_stop,
+)
 from proconsul.server.operator.recovery_requests import serve_recovery_requests
 from proconsul.server.read_replica import ReadOffer, is_offering
 from proconsul.server.standing import overview
@@ -215,6 +219,7 @@ class Server:
         self.leadership.end()
         await departure.hand_over(self.raft)
         await self._scope.aclose()
+        await drain_before_stop(self.raft)
         await self.port.aclose()
         await self.context.shield.aclose()
         await self.network.aclose()

@@ -57,6 +57,7 @@ TRANSFER_PAUSE_S = 5.0
 meantime."""
 
 _REPLICATION = "consul.raft.replication"
+APPLIED_POLL_S = 0.01
 LEADER_PROBE_DELAYS_S = (0.0, 0.02, 0.1, 0.5)
 """The pauses before each attempt to connect to the host of a leader that may be gone."""
 
@@ -110,6 +111,7 @@ class Engine:
         """True while another server is asked to lead for that reason."""
         self._transfer_at = 0.0
         self._retry: asyncio.TimerHandle | None = None
+        self._is_draining = False
         self.stopped = False
         """True if it was closed or halted."""
 
@@ -133,6 +135,31 @@ class Engine:
         self.applier.fail_all(Halted("raft is shut down"))
         await asyncio.to_thread(self._store.close)
         self._leave_leadership()
+
+    async def until_applied(self, index: int, timeout_s: float) -> None:
+        """Returns once the state machine has reached an index. Raises `TimeoutError` or `Halted`."""
+        async with asyncio.timeout(timeout_s):
+            while self.running() and self.applier.index < index:  # noqa: ASYNC110 - rare, and brief
+                await asyncio.sleep(APPLIED_POLL_S)
+
+    async def drain(self, timeout_s: float) -> None:
+        """Refuses further entries that need a feature, and waits until those in the log are applied.
+
+        Raises `TimeoutError` or `Halted`.
+        """
+        state = self.running().state
+        self._is_draining = True
+        for index in range(
+            state.log.last_index, max(self.applier.index, state.log.snapshot_index), -1
+        ):
+            if state.config.features_needed(state.log.get(index).data):
+                await self.until_applied(index, timeout_s)
+                return
+
+    def _needs_features(self, request: RaftRequest) -> bool:
+        needed = self.running().state.config.features_needed
+        entries = request.entries if isinstance(request, AppendEntriesRequest) else None
+        return any(needed(entry.data) for entry in entries or ())
 
     def halt(self, error: Exception) -> None:
         """Stops voting and answering, because the disk or the state machine has failed."""
@@ -454,6 +481,8 @@ class Engine:
             self._note_leader(request)
         if self._refuses(request):
             future.set_result((None, str(self.full)))
+        elif self._is_draining and self._needs_features(request):
+            future.set_result((None, "raft is shutting down"))
         else:
             self.core.request(future, request, self.now(), electable=electable)
             self.pump()

@@ -184,6 +184,13 @@ class RaftNode:
         self._engine.start(core)
         _ = self._engine.scope.supervise("snapshots", self._snapshotter.loop)
 
+    async def drain(self, timeout_s: float) -> None:
+        """Prepares a stop after which a snapshot can replace all entries that need one of `Config.features`.
+
+        It refuses further ones, and waits until the others are applied. Raises `TimeoutError` or `Halted`.
+        """
+        await self._raft_loop.run(self._engine.drain(timeout_s))
+
     async def aclose(self) -> None:
         """Stops, finishes the present write, and closes transport and stores. Idempotent."""
         if not self._closed:

@@ -40,6 +40,8 @@ T = TypeVar("T")
 
 INDEX_END = 1 << 62
 """Restored snapshots must end before this index, because the log continues after them, in 64 bits."""
+APPLY_S = 10.0
+"""How long a snapshot for a follower waits for a committed entry that it has to contain."""
 _CHUNK_BYTES = 1 << 20
 
 
@@ -187,6 +189,9 @@ class Snapshotter:
         state = engine.running().state
         try:
             term = state.term
+            if state.log.snapshot_index < send.covers:
+                await engine.until_applied(send.covers, APPLY_S)
+                await self.take()
             snapshot = (
                 await self._current() or await self.take()
             )  # a new one if the disk damaged it

@@ -9,6 +9,7 @@ import asyncio
 import logging
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.log.guard import COMMAND_CAPABILITIES
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.blocking import next_change
 from proconsul.state.store import Store
@@ -18,6 +19,7 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.server")
 
 STOP_S = 30.0
+DRAIN_S = 3.0
 
 
 async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:
@@ -25,12 +27,27 @@ async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:
     saved = Capability.NONE
     while True:
         _, needed, watch = store.needed_capabilities()
+        for of_commands in COMMAND_CAPABILITIES:
+            needed &= ~of_commands
         if needed in saved:
             await next_change([watch], None)
         else:
             log.info("releases without these capabilities cannot use this state: %s", needed.names)
             await raft.snapshot()
         saved = needed
+
+
+async def drain_before_stop(raft: RaftNode) -> None:
+    """Applies the guarded commands at the end of the log, so that the last snapshot replaces them.
+
+    Call it while the leader can still reach this server.
+    """
+    try:
+        await raft.drain(DRAIN_S)
+    except TimeoutError:
+        log.warning("the log ends with an uncommitted command that an older release cannot apply")
+    except ProconsulError as error:
+        log.debug("the log was not drained: %s", error)
 
 
 async def snapshot_before_stop(store: Store, raft: RaftNode) -> None:

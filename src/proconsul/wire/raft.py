@@ -121,7 +121,8 @@ class AppendEntriesRequest(Struct, frozen=True, rename=go_name):
 class AppendEntriesResponse(Struct, frozen=True, rename=go_name):
     """`last_log` is the follower's last index before the append.
 
-    With it, the leader finds the right place faster.
+    With it, the leader finds the right place faster. `features` is a field of our own, which hashicorp/raft
+    ignores: the follower's `Config.features`.
     """
 
     term: int
@@ -129,6 +130,7 @@ class AppendEntriesResponse(Struct, frozen=True, rename=go_name):
     success: bool
     no_retry_backoff: bool = False
     protocol_version: int = PROTOCOL_VERSION
+    features: int = 0
 
 
 class RequestVoteRequest(Struct, frozen=True, rename=go_name):
@@ -301,6 +303,8 @@ def _encode(message: RaftRequest | RaftResponse, header: str, value: bytes) -> b
     fields = {key: getattr(message, name) for key, name in _layout(type(message))}
     if value:
         fields[header] = value
+    if fields.get("Features") == 0:
+        del fields["Features"]
     if entries := fields.get("Entries"):
         fields["Entries"] = [_entry_fields(entry) for entry in entries]
     return pack(fields)

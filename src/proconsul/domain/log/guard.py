@@ -9,9 +9,14 @@ from __future__ import annotations
 from msgspec import Raw
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.base import NIL, GoStruct, raw_bytes
+from proconsul.domain.base import NIL, GoStruct, decode, raw_bytes
 from proconsul.domain.log.messages import MessageType, encode_command
-from proconsul.util.errors import NewerDataError
+from proconsul.util.errors import NewerDataError, WireError
+
+COMMAND_CAPABILITIES = (Capability.CONFIG_TRANSACTIONS, Capability.SYNCHRONISATION)
+"""Only commands need these, and no row does. A snapshot therefore takes an older server past such a command.
+The positions are the bits of Raft's features, which servers exchange, so only append to it."""
+RAFT_FEATURES = (1 << len(COMMAND_CAPABILITIES)) - 1
 
 
 class Guard(GoStruct, frozen=True, gc=False):
@@ -29,6 +34,17 @@ class Guard(GoStruct, frozen=True, gc=False):
                 "and then stop the newer release with SIGTERM"
             )
         return Capability(sum({Capability[name].value for name in self.capabilities}))
+
+
+def features_needed(data: bytes) -> int:
+    """Returns the bits of `RAFT_FEATURES` that the data of a log entry need."""
+    if not data or data[0] != MessageType.GUARD:
+        return 0
+    try:
+        names = decode(data[1:], Guard).capabilities
+    except WireError:
+        return 0  # The state machine reports it.
+    return sum(1 << bit for bit, needed in enumerate(COMMAND_CAPABILITIES) if needed.name in names)
 
 
 def encode_guard(needs: Capability, command: bytes = b"") -> bytes:

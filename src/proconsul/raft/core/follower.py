@@ -43,7 +43,9 @@ def append_entries(
             last_log = _last_agreeable(state, request)
     # A heartbeat says nothing about the log, so it need not wait for the disk.
     durable = not request.is_heartbeat
-    response = AppendEntriesResponse(state.term, last_log, ok, retry)
+    response = AppendEntriesResponse(
+        state.term, last_log, ok, retry, features=state.config.features
+    )
     state.reply(token, response, durable=durable)
 
 

@@ -54,6 +54,8 @@ class FollowerProgress(Struct):
     """The latest verification that this follower has confirmed."""
     stop_at: int | None = None
     """The follower was removed. It gets entries up to this index and is then forgotten."""
+    features: int | None = None
+    """From its last response. It is None after a failure, since another program may have been started."""
 
     @property
     def is_unreached(self) -> bool:
@@ -77,6 +79,7 @@ class FollowerProgress(Struct):
 
     def probe(self) -> None:
         """Starts probing again, but not earlier than necessary, because that could cause a large snapshot."""
+        self.features = None
         self.restart(self.match + 1 if self.flow is Flow.PIPELINE else self.next)
 
     def failed(self, now: float) -> float:

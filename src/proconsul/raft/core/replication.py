@@ -2,23 +2,28 @@
 
 Follows `replication.go` of hashicorp/raft 1.1.2, with two differences: the local disk and the followers are
 written at the same time, and a heartbeat to an idle follower carries the commit index.
+
+A server may return as an older release, which an entry from its absence would halt. Each response therefore
+has the follower's features, and an entry that needs another one reaches it only inside a snapshot (ADR 35).
 """
 
 from __future__ import annotations
 
+from itertools import takewhile
 from math import inf
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from proconsul.raft.core.log import Compacted
+from proconsul.raft.core.membership import voters
 from proconsul.raft.core.progress import Commitment, Flow, FollowerProgress
 from proconsul.raft.core.types import SendMode
 from proconsul.wire.raft import AppendEntriesRequest, AppendEntriesResponse
 
 if TYPE_CHECKING:
     from proconsul.raft.core.state import RaftState
-    from proconsul.wire.raft import RaftResponse
+    from proconsul.wire.raft import Entry, RaftResponse
 
 REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
@@ -129,6 +134,7 @@ class Replication:
             self.later_term = max(self.later_term, response.term)
             return
         progress.last_contact = now
+        progress.features = response.features
         if response.success:
             progress.verified = max(progress.verified, call.verification)
         if not call.append:
@@ -259,12 +265,42 @@ class Replication:
             if progress.flow is Flow.PROBE:
                 if progress.inflight:
                     return
-            elif progress.next > progress.last_to_send(state.log.last_index) and (
+            elif not self._has_entries_for(progress) and (
                 progress.commit_at is None or now < progress.commit_at
             ):
                 return
             if not self._send_append(progress):
                 return
+
+    def _has_entries_for(self, progress: FollowerProgress) -> bool:
+        """Returns False if the follower has all entries, or its next one must be committed without it."""
+        state = self._state
+        if progress.next > progress.last_to_send(state.log.last_index):
+            return False
+        if progress.features == state.config.features or progress.next <= state.commit_index:
+            return True
+        return not self._withholds(progress, state.log.get(progress.next))
+
+    def _withholds(self, progress: FollowerProgress, entry: Entry) -> bool:
+        """Returns True if the follower may be unable to apply an entry, and the quorum does not need it.
+
+        Otherwise nothing could be committed any more, whereas a follower that halts reports the remedy.
+        """
+        state = self._state
+        if not (needed := state.config.features_needed(entry.data)):
+            return False
+        if progress.features is not None and not needed & ~progress.features:
+            return False
+        if progress.features is None or entry.index <= state.commit_index:
+            return True
+        ids = {server.id for server in voters(state.members.latest)}
+        unable = [
+            other
+            for server_id, other in self.progress.items()
+            if server_id in ids
+            and (other.failures if other.features is None else needed & ~other.features)
+        ]
+        return 2 * len(unable) < len(ids)
 
     def _send_append(self, progress: FollowerProgress) -> bool:
         """Sends one AppendEntries from `next` on. Returns False if it started a snapshot instead."""
@@ -281,6 +317,12 @@ class Replication:
         except Compacted:
             self._send_snapshot(progress)
             return False
+        if entries and progress.features != config.features:
+            first = entries[0].index
+            entries = tuple(takewhile(lambda entry: not self._withholds(progress, entry), entries))
+            if not entries and progress.features is not None and first <= state.commit_index:
+                self._send_snapshot(progress, covers=first)
+                return False
         request = AppendEntriesRequest(
             state.term, state.candidate_name, prev, prev_term, entries, state.commit_index
         )
@@ -293,12 +335,12 @@ class Replication:
         progress.commit_at = None
         return True
 
-    def _send_snapshot(self, progress: FollowerProgress) -> None:
+    def _send_snapshot(self, progress: FollowerProgress, covers: int = 0) -> None:
         # Ignore responses to earlier requests, because each of them could start another snapshot
         progress.restart(progress.next)
         progress.flow = Flow.SNAPSHOT
         progress.commit_at = None
-        rid = self._state.send(progress.server, None, SendMode.SNAPSHOT)
+        rid = self._state.send(progress.server, None, SendMode.SNAPSHOT, covers=covers)
         self._calls[rid] = _Call(progress, progress.epoch, True, None, 0)
 
     def _heartbeat(self, progress: FollowerProgress, now: float) -> None:

@@ -205,10 +205,11 @@ class RaftState:
         channel: SendMode,
         *,
         durable: bool = False,
+        covers: int = 0,
     ) -> int:
         """Queues a request. With `durable`, it leaves only after this output is durable."""
         rid = self.next_rid()
-        send = Send(rid, server.id, server.address, request, channel)
+        send = Send(rid, server.id, server.address, request, channel, covers)
         (self.out.send_durable if durable or self.hold_sends_seq else self.out.send).append(send)
         return rid
 

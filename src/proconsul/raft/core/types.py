@@ -6,6 +6,7 @@ modelled on etcd-io/raft's `Ready`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -68,6 +69,10 @@ class ChangePending(ConfigurationError):
         super().__init__("a configuration change is in progress")
 
 
+def _no_features(_data: bytes) -> int:
+    return 0
+
+
 class Config(Struct, frozen=True):
     """Timeouts and sizes. The defaults are Consul's with `raft_multiplier` 1."""
 
@@ -93,6 +98,10 @@ class Config(Struct, frozen=True):
     """Entries that are kept after a snapshot, so that slow followers do not need it."""
     pre_vote: bool = True
     """Ask the voters before an election. Otherwise, a server that returns may depose the leader."""
+    features: int = 0
+    """A bit for each type of command that this server can apply, and that some other program cannot."""
+    features_needed: Callable[[bytes], int] = _no_features
+    """Returns those bits for an entry's data. A follower that lacks one gets a snapshot in its place."""
 
     def __post_init__(self) -> None:
         if not 0.005 <= self.leader_lease_s <= self.heartbeat_timeout_s <= self.election_timeout_s:
@@ -137,8 +146,8 @@ class SendMode(Enum):
 class Send(Struct, frozen=True):
     """A request to a server. Report its result with `response(rid, ...)` or `failed(rid, ...)`.
 
-    On the SNAPSHOT channel, `request` is None. The driver sends its latest snapshot and reports the result
-    with `snapshot_sent`.
+    On the SNAPSHOT channel, `request` is None. The driver sends its latest snapshot, or a new one if that
+    ends before the committed index `covers`, and reports the result with `snapshot_sent`.
     """
 
     rid: int
@@ -146,6 +155,7 @@ class Send(Struct, frozen=True):
     address: str
     request: RaftRequest | None
     channel: SendMode
+    covers: int = 0
 
 
 class Reply(Struct, frozen=True):
