@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -178,3 +179,67 @@ def test_a_branch_that_is_upgraded_last_denies_what_it_cannot_read(tmp_path: Pat
         s1.run("proconsul snapshot restore old.snap")
         assert s1.run("proconsul kv get kept") == "yes"
         c1.until(CALL, "hello from dc2")
+
+
+def test_a_branch_follows_a_hub_of_either_release_with_either_release(tmp_path: Path) -> None:
+    previous = extract_previous(tmp_path)
+    share = {"Kind": "shared-keys", "Name": "prices", "Prefix": "prices/", "AllBranches": True}
+
+    def run_build(node: Node, build: Path | str) -> None:
+        node.stop("agent", signal="TERM")
+        node.run(f"BUILD={build}")
+        node.start("agent")
+        node.until("curl -sS localhost:8500/v1/status/leader", ":8300")
+
+    def check_changes(name: str) -> None:
+        """Creates, updates and deletes a row of each kind."""
+        started = time.monotonic()
+        for value, action in (("one", "allow"), ("two", "deny")):
+            entry = json.dumps({"Kind": "service-defaults", "Name": name, "Meta": {"v": value}})
+            hub.until(f"echo '{entry}' | proconsul config write -")
+            hub.run(f"proconsul intention create -replace -{action} {name} api")
+            hub.run(f"proconsul kv put prices/{name} {value}")
+            hub.until(f"{GET}/config/service-defaults/{name}?dc=dc2", value)
+            hub.until(f"{GET}/connect/intentions?dc=dc2", rf'"{name}"[^}}]*"{action}"')
+            hub.until(f"proconsul kv get -datacenter dc2 prices/{name}", value)
+        hub.run(f"proconsul acl policy create -name {name} -valid-datacenter dc2")
+        hub.run(f"proconsul acl role create -name {name} -policy-name {name}")
+        token = f"proconsul acl token create -description {name} -role-name {name} -format json"
+        accessor = json.loads(hub.run(token))["AccessorID"]
+        lists = "acl/policies", "acl/roles", "acl/tokens"
+        for path in lists:
+            hub.until(f"{GET}/{path}?dc=dc2", name)
+        hub.run(f"proconsul acl token delete -id {accessor}")
+        for noun in ("role", "policy"):
+            hub.run(f"proconsul acl {noun} delete -name {name}")
+        hub.run(f"proconsul intention delete {name} api; proconsul kv delete prices/{name}")
+        hub.run(f"proconsul config delete -kind service-defaults -name {name}")
+        for path in (*lists, "config/service-defaults", "connect/intentions"):
+            hub.until(f"{GET}/{path}?dc=dc2", rf"\A\[(?!.*{name})")
+        hub.until(f"! proconsul kv get -datacenter dc2 prices/{name}")
+        print(f"[measured] {name}: {time.monotonic() - started:.0f} s")
+
+    def wait_for_report(pattern: str, timeout_s: int) -> None:
+        command = f"proconsul intention create -replace -wait {timeout_s}s probe api 2>&1; true"
+        started = time.monotonic()
+        output = hub.run(command)
+        print(f"[measured] after {time.monotonic() - started:.0f} s: {output}")
+        assert re.search(pattern, output)
+
+    dc1 = {"s1": BOTH, "c1": "client"}
+    with setup_federation(tmp_path, dc1, {"t1": BOTH}, previous) as federation:
+        hub, _, branch = federation.nodes
+        hub.until("proconsul federation confine dc2")
+        hub.until(f"echo '{json.dumps(share)}' | proconsul config write -")
+        run_build(branch, "")
+        check_changes("older-hub")
+        run_build(hub, "")
+        wait_for_report("Arrived", 45)
+        check_changes("both-upgraded")
+        run_build(branch, previous)
+        check_changes("older-branch")
+        wait_for_report("Unknown: dc2", 2)
+        run_build(branch, "")
+        wait_for_report("Arrived", 45)
+        run_build(hub, previous)
+        check_changes("downgraded-hub")

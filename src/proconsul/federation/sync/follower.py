@@ -25,7 +25,9 @@ from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Re
 from proconsul.util.errors import ProconsulError
 
 PROBE_S = 300.0
-"""How often a site asks a primary that has refused it. A new token or another server make it ask sooner."""
+"""How often an idle site asks a primary that has refused it. A new token or release make it ask sooner."""
+ACTIVE_PROBE_S = 10.0
+"""How often it asks while lists change or fail. A branch has no other sign of the primary's upgrade."""
 RATE_LIMITS = RateLimits(rounds_per_s=15.0, rounds_burst=30)
 """A round has three calls, and a branch may make 50 in a second."""
 
@@ -82,15 +84,22 @@ class Follower:
         clock = asyncio.get_running_loop().time
         token = context.primary.source().token
         refused = token(), obstacle(context)
-        probe_at = clock() + PROBE_S
+        activity = self._activity()
+        probed_at = clock()
         while True:
             await asyncio.sleep(TOKEN_POLL_S)
             conditions = token(), obstacle(context)
-            if conditions != refused or clock() >= probe_at:
+            interval_s = PROBE_S if self._activity() == activity else ACTIVE_PROBE_S
+            if conditions != refused or clock() >= probed_at + interval_s:
                 refused = conditions
-                probe_at = clock() + PROBE_S
+                activity = self._activity()
+                probed_at = clock()
                 if not await self._is_refused(token()):
                     return
+
+    def _activity(self) -> list[tuple[int, int]]:
+        """Returns a value that changes whenever a list has changed or failed."""
+        return [(loop.status.primary_index, loop.status.failures) for loop in self._lists.values()]
 
     async def _is_refused(self, token: str) -> bool:
         """A primary that does not respond counts as willing, so that lists do not run when it returns."""

@@ -14,6 +14,8 @@ import pytest
 from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import decode
+from proconsul.domain.error_decoder import remote_error
+from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, RowKind, TreeChanges
 from proconsul.domain.kv.sharing import SharedPrefix
 from proconsul.domain.log.messages import MessageType
@@ -296,6 +298,33 @@ async def test_a_site_uses_lists_only_while_a_server_of_the_primary_needs_them()
             await pair.primary.write("service-defaults", name)
             await pair.converged()
         assert observer.sent == ["config-entries/service-defaults\0sent"]
+
+
+async def test_a_site_that_does_not_know_the_primarys_release_notices_its_upgrade_at_a_change(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with federated() as pair:
+        observer = Observer(pair)
+        to_primary = pair.to_primary
+        refused = []
+
+        async def to_older_primary(method: str, body: bytes) -> bytes:
+            if method == methods.REPLICATION_CHANGES.name:
+                refused.append(method)
+                raise remote_error(str(UnknownMethodError(f"service {method}")))
+            return await to_primary(method, body)
+
+        monkeypatch.setattr(pair, "to_primary", to_older_primary)
+        await pair.restart_secondary()
+        await asyncio.sleep(30)
+        refused.clear()
+        await asyncio.sleep(60)
+        assert not refused
+        monkeypatch.undo()
+        for name in ("listed", "sent"):
+            await pair.primary.write("service-defaults", name)
+            await asyncio.sleep(5)
+        assert "config-entries/service-defaults\0sent" in observer.sent
 
 
 async def test_a_site_without_token_replication_is_not_said_to_have_a_token() -> None:
