@@ -39,7 +39,8 @@ def measure() -> Iterator[Figure]:
 def _start_sidecar(site: Machine) -> Any:
     """Returns the model of its Envoy."""
     upstreams = [
-        {"DestinationName": name, "LocalBindPort": port} for port, name in enumerate(UPSTREAMS, 5000)
+        {"DestinationName": name, "LocalBindPort": port}
+        for port, name in enumerate(UPSTREAMS, 5000)
     ]
     connect = {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}
     site.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Connect": connect})

@@ -41,7 +41,12 @@ def _hub_and_branch(directory: Path) -> Iterator[tuple[Api, Api, WanEmulator]]:
     """Yields the APIs of both, with management tokens, and the link between them."""
     peers.namespaces()
     with some_machines(directory, range(1, 4)) as (first, second, router):
-        settings = ("all.rp_filter", "default.rp_filter", "all.send_redirects", "lan.send_redirects")
+        settings = (
+            "all.rp_filter",
+            "default.rp_filter",
+            "all.send_redirects",
+            "lan.send_redirects",
+        )
         netns.sysctl(router.namespace, *(f"net.ipv4.conf.{name}=0" for name in settings))
         netns.sysctl(router.namespace, "net.ipv4.ip_forward=1")
         for here, there in ((first, second), (second, first)):

@@ -152,7 +152,7 @@ def _stop(server: AgentProcess, *, leaves: bool) -> None:
 
 
 def _arrival(primary: AgentProcess, directory: Path, number: int) -> list[tuple[int, str]]:
-    """Returns the status and the last line of `config write -wait`, and of `config apply` with two entries."""
+    """Returns the status and the last line of `config apply` and of `config write`, each with `-wait`."""
     directory.mkdir(exist_ok=True)
     for name in ("a", "b"):
         entry = {"Kind": "service-defaults", "Name": name, "ExternalSNI": f"v{number}"}
@@ -236,4 +236,6 @@ def test_a_site_is_replaced_and_goes_back_under_writes(
             assert all(status == 2 and "Unknown" in line for status, line in arrivals), arrivals
         _assert_equal_copies(agents.all, shares_keys=not is_consul)
     for server in agents.all:
-        assert not re.findall(r"panic.*|Traceback|.*(?:Replication\.Changes|Arrival).*", server.log())
+        assert not re.findall(
+            r"panic.*|Traceback|.*(?:Replication\.Changes|Arrival).*", server.log()
+        )

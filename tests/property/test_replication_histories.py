@@ -1,7 +1,7 @@
 """Random valid histories in a primary, with outages, token changes, wipes and restores.
 
 The secondary must converge, and must never lose a row that the primary kept. By default the seeds are fixed.
-Each history runs with a primary that sends changes, with one that sends lists, and with upgrades and downgrades.
+Each history runs with a primary that sends changes, with one that sends lists, and with one that alternates.
 
     FUZZ_SECONDS   runs for this long with random seeds
     FUZZ_SEED      repeats one history

@@ -2,7 +2,7 @@
 
 - A unit at a site is its view of one of these states, except for tokens that a later state has deleted.
 - It never returns to an earlier state of the same primary, and such a token does not return either.
-- `Federation.Arrival` counts a site only if it has the state that the primary had at the call, or a later one.
+- `Federation.Arrival` counts a site only if it has the primary's state at the call, or a later one.
 """
 
 from __future__ import annotations
