@@ -206,7 +206,7 @@ sim: setup
 	  $(PYTEST) -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
 # A third as many follow of each family: relays (seeds from 100000000), branches (200000), sites (300000), innocent events (400000),
-# and the operator's intent (500000)
+# the operator's intent (500000), and replication (600000)
 HISTORIES ?= 300
 histories: setup
 	PYTHONHASHSEED=1 $(BIN)/python -m tests.support.histories $(SEED)+$(HISTORIES) \
@@ -214,7 +214,8 @@ histories: setup
 	  $$((200000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) \
 	  $$((300000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) \
 	  $$((400000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) \
-	  $$((500000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) $(ARGS)
+	  $$((500000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) \
+	  $$((600000 + $(SEED) % 90000))+$$(($(HISTORIES) / 3)) $(ARGS)
 
 lint: lint-python lint-types lint-async lint-console
 

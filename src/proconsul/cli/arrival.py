@@ -131,7 +131,7 @@ def conclude_repeatable(
 
 
 def _report_in(document: dict[str, Any]) -> Report:
-    """Release 0.3.0 only lists those that have not confirmed. Remove that case in 0.5.0."""
+    """Release 0.3.0 only lists those that have not confirmed. Remove in 0.5.0."""
     if report := document.get("Arrival"):
         return dict(report)
     names = [*document["Unconfirmed"], *document.get("Offline", ())]
