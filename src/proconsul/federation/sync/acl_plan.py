@@ -1,8 +1,17 @@
 """Decides how a site stores the primary's policies, roles and tokens.
 
-Only the deletion of a token may overtake other changes. While a state takes several responses, each of them
-also says which tokens exist at that moment. The site deletes the others before it continues, and leaves them
-out when it commits that state.
+A site commits only complete states, but a large state can take minutes on a slow link. A revocation must not
+wait for that. So while a state takes several responses, each of them also says which tokens exist in the
+primary at that moment (`RowKind.LIVE_TOKENS`). The site deletes its other tokens before it continues.
+
+The invariant is that the site has a state that the primary had, minus tokens that the primary has deleted
+since. No other change overtakes. For example:
+
+    the primary                       the site
+    writes 2,000 policies (state 1)   begins to receive state 1, which contains the token T
+    deletes T (state 2)               sees in the next response that T is gone, and deletes it
+                                      commits state 1 without T, so that T does not come back
+                                      receives and commits state 2
 """
 
 from __future__ import annotations
@@ -45,7 +54,10 @@ class AclPlanner:
         """The tokens that the primary has just taken back. If it still lacks one, it is deleted here."""
 
     async def prepare(self, difference: TreeDifference, token: str) -> bool:
-        """Offers the primary the tokens of machines that it has lost (ADR 20)."""
+        """Offers the primary the tokens of machines that it has lost (ADR 20).
+
+        Returns False if it has taken any back, because the received state is then out of date.
+        """
         received = difference.received.get(RowKind.TOKENS)
         keys = (
             key for key in difference.keys(RowKind.TOKENS) if received and key not in received.rows
@@ -94,7 +106,8 @@ class AclPlanner:
     def _has_ended(self, token: t.ACLToken, difference: TreeDifference) -> bool:
         """Returns True if the primary has deleted a token, perhaps after the state that is being received.
 
-        A valid token of a machine may only be lost. Deleting one revokes it in the membership record.
+        A machine's token that the membership record still accepts never counts as deleted. Its deletion would
+        have revoked it in the record, so the primary has lost it, for example in a restore.
         """
         live = difference.received.get(RowKind.LIVE_TOKENS)
         if live is None or self._context.membership.ledger.restorable(token.secret_id):

@@ -1,8 +1,9 @@
 """Encodes policies, roles and global tokens as rows, and decodes them again.
 
-A branch's copy of a token or role also depends on the rows that it links to: it loses a link to a policy
-that is not valid there. So a change of a policy's datacenters encodes those rows again, and a change of its
-rules does not.
+A branch's copy of a token or role also depends on the rows that it links to, because the copy omits links to
+policies that are not valid in that branch. For example, if a policy is restricted to `dc1`, the copies of its
+tokens in `shop7` lose their link. So a change of a policy's datacenters encodes all rows that link to it
+again. A change of its rules encodes only the policy.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ ACL_TABLES: dict[RowKind, Table[Any]] = {
 
 
 def id_of(row: AclRow) -> str:
-    """Returns the part of a row's key after the prefix. That of a token is its accessor."""
+    """Returns the part of a row's key after the prefix: its ID, or the accessor of a token."""
     return uuid_key(row.accessor_id if isinstance(row, t.ACLToken) else row.id)
 
 
@@ -54,7 +55,7 @@ def decode_acl(kind: RowKind, row: SharedRow) -> Any:
 
 
 def _encoded(row: AclRow | None) -> bytes | None:
-    """Leaves out a token's secret, and what each datacenter fills in by itself."""
+    """Encodes a row without a token's secret, and without the fields that each datacenter sets itself."""
     if row is None:
         return None
     row = replace(row, create_index=0, modify_index=0)
@@ -79,7 +80,7 @@ def _links(row: AclRow | None) -> list[tuple[RowKind, str]]:
     ]
 
 
-def _reach(row: AclRow | None) -> object:
+def _scope_fields(row: AclRow | None) -> object:
     """Returns the fields that decide in which branches a link to this row is valid."""
     if isinstance(row, t.ACLRole):
         return _links(row), row.service_identities, row.node_identities, row.templated_policies
@@ -87,7 +88,7 @@ def _reach(row: AclRow | None) -> object:
 
 
 class AclReader:
-    """The `UnitReader` for ACLs. Only the primary's has `serves_branches`."""
+    """The `UnitReader` for ACLs. With `serves_branches`, it also encodes the copies for branches."""
 
     def __init__(self, context: ServerContext, *, serves_branches: bool) -> None:
         self._context = context
@@ -98,7 +99,9 @@ class AclReader:
             kind: tables.rows.setdefault(table.record, {}) for kind, table in ACL_TABLES.items()
         }
         self._mirrored = AclQueries(lambda: tables, WatchRegistry())
+        """Queries over the rows as they were at the last `collect`, which later writes do not affect."""
         self._pending: dict[tuple[RowKind, str], AclRow | None] = {}
+        """By kind and ID: the rows that are not encoded yet. None stands for a deleted row."""
         self._linking: dict[tuple[RowKind, str], dict[tuple[RowKind, str], AclRow]] = {}
         """By the kind and the ID of a policy or role: the rows that link to it."""
 
@@ -116,7 +119,7 @@ class AclReader:
                 self._note_removed(kind, old)
             for old, new in changes:
                 self._note_added(kind, new)
-                if _reach(old) != _reach(new) and (row := new or old):
+                if _scope_fields(old) != _scope_fields(new) and (row := new or old):
                     self._note_linking(kind, id_of(row))
         record = self._ledger.record
         self._ledger = context.membership.ledger
@@ -174,7 +177,7 @@ class AclReader:
             return encoded
         is_policy = kind is RowKind.POLICIES
         copy = BranchAcls.policy if is_policy else BranchAcls.role
-        named = row.datacenters or () if is_policy else self._view("").scopes(row)
+        named = (row.datacenters or ()) if is_policy else self._view("").scopes(row)
         copies = branch_values(
             lambda branch: _encoded(copy(self._view(branch), row)), branches.intersection(named)
         )
@@ -205,7 +208,10 @@ class AclReader:
 
 
 def live_value(token: t.ACLToken) -> bytes:
-    """Returns the value of a token's row of `LIVE_TOKENS`. A new token with the same accessor has another."""
+    """Returns the value of a token's row in `LIVE_TOKENS`, which is its creation time.
+
+    That distinguishes a deleted token from a new one with the same accessor.
+    """
     return bytes(token.raw_create_time)
 
 

@@ -33,14 +33,14 @@ from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 
 RECHECK_S = 1.0
-"""No signal says that a datacenter has gone silent."""
+"""How often a waiting request checks for datacenters that have gone silent, since no event reports that."""
 
 SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
 """Sends the membership record within a time limit in seconds."""
 
 
 class _Arrivals:
-    """The handler. It runs on the primary's leader, or on that of a branch for a caller there."""
+    """Serves `Federation.Arrival` on the primary's leader. A branch's leader serves its own callers."""
 
     def __init__(
         self,
@@ -57,7 +57,11 @@ class _Arrivals:
         self._spread_record = spread_record
 
     async def report(self, request: ArrivalRequest, call: Call) -> ArrivalReport:
-        """Any token gets the numbers. The names would tell a thief where a deleted token still works."""
+        """Returns which datacenters lack the present state, after waiting as long as the request allows.
+
+        Any token gets the numbers. Names and reasons need `operator:read`, because they would tell a thief
+        where a deleted token still works. Raises `PermissionDeniedError`, `DomainError` or `NoLeaderError`.
+        """
         wait_s = request.max_query_time_ns / 1e9 if request.min_query_index else 0.0
         wait_s = min(wait_s, self._context.blocking_limits.max_s)
         if request.kind == MEMBERSHIP:
@@ -116,7 +120,10 @@ class _Arrivals:
         return PendingSite(name)
 
     def _older_program(self, name: str) -> str | None:
-        """Returns what a datacenter runs if none of its servers can report. A branch's release is unknown."""
+        """Returns "Consul" or "an older release" if no server of a datacenter can report its position.
+
+        Otherwise returns None, also for a branch, whose release the primary does not know.
+        """
         servers = self._router.servers(name)
         if not servers or any(
             server.is_listed or server.has(Capability.SYNCHRONISATION) for server in servers

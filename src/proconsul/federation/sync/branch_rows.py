@@ -17,7 +17,7 @@ from proconsul.domain.kv.sharing import SharedRow
 from proconsul.state.sorted_rows import SortedRows
 
 UNNAMED = "\0"
-"""A branch that no row names."""
+"""A branch name that no row can contain. Its copy of a row is the one for all branches that the row omits."""
 
 
 class WithSecret(GoStruct, frozen=True, gc=False):
@@ -32,10 +32,11 @@ class BranchValues(NamedTuple):
     """The values that branches get of one row. None means that a branch does not get the row."""
 
     usual: bytes | None
+    """The value for every branch that is not in `named`."""
     named: dict[str, bytes | None]
-    """The branches that get something else."""
+    """By branch: the values that differ from `usual`."""
     secret: str | None = None
-    """The real secret, if the row is a token. It never leaves the primary."""
+    """The real secret, if the row is a token. A branch gets only a secret that is derived from it."""
 
 
 def branch_values(

@@ -6,7 +6,9 @@ It stores them exactly, with three exceptions, none of which allows a call that 
 - A datacenter that has migrated its intentions turns single ones into entries (ADR 14).
 - Sources whose protocol or JWT provider the site lacks become denials.
 
-These rows always differ from the received ones, so each round decides about them again.
+For example, the primary allows `web => db` for the path `/admin`, but `db` has no HTTP protocol in this site.
+The site then stores a denial of `web => db`, and reports it. Such rows keep differing from the received ones,
+so each round evaluates them again. The denial ends once the site has the protocol.
 """
 
 from __future__ import annotations
@@ -133,7 +135,11 @@ class _PlanBuilder:
     def add_entries(
         self, fitting: dict[EntryKey, c.ConfigEntry]
     ) -> Steps[dict[EntryKey, c.ConfigEntry]]:
-        """Returns the branch's own entries that stay. `fitting` is the last result."""
+        """Adds the commands for all entries except `service-intentions`.
+
+        Returns the branch's own entries that stay. `fitting` is the previous round's result, which need not
+        be checked again unless an entry has changed.
+        """
         gone = []
         for row_name in self._difference.keys(RowKind.ENTRIES):
             key = key_parts(RowKind.ENTRIES, row_name)

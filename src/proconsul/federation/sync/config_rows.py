@@ -114,7 +114,7 @@ def _directory_rows(row: SystemMetadataEntry | None) -> dict[str, object]:
 
 
 class ConfigReader:
-    """The `UnitReader` for config entries and intentions. Only the primary's has `serves_branches`."""
+    """The `UnitReader` for entries and intentions. With `serves_branches`, it also encodes their copies."""
 
     def __init__(self, context: ServerContext, *, serves_branches: bool) -> None:
         self._context = context
@@ -127,6 +127,7 @@ class ConfigReader:
         self._records: dict[str, SystemMetadataEntry] = {}
         self._placeholders: dict[EntryKey, c.ConfigEntry] = {}
         self._pending: dict[str, Callable[[], EncodedRow]] = {}
+        """By key: a function that encodes a changed row."""
         self.unsupported: dict[EntryKey, list[str]] = {}
         """The kinds and fields of stored entries that have no effect here, for messages."""
 
@@ -165,7 +166,8 @@ class ConfigReader:
 
     def encode(self) -> Iterator[Sequence[EncodedRow]]:
         while self._pending:
-            yield [self._pending.popitem()[1]()]
+            _, encode_row = self._pending.popitem()
+            yield [encode_row()]
 
     def _note(self, row: EncodedRow) -> None:
         self._pending[row.key] = lambda: row

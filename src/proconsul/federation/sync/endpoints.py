@@ -23,7 +23,7 @@ from proconsul.server.subsystem import Subsystem, Work
 def synchronisation(
     context: ServerContext, replicators: Mapping[str, Replicator], publisher: ChangePublisher
 ) -> Subsystem:
-    """Returns the subsystem. `replicators` has those for the lists of each kind that this site copies."""
+    """Returns the subsystem. `replicators` has the list replicator of each kind that this site copies."""
     return Subsystem(
         [Endpoint(methods.REPLICATION_CHANGES, Cost.ROWS, publisher.changes)],
         primary_routines={"publisher": publisher.follow},

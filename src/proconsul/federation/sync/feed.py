@@ -1,8 +1,16 @@
 """The primary's side of a transfer: it waits for a change, and sends one state in limited responses.
 
-A site that needs several responses names the state that it is receiving, and gets the rest of that state
-although the primary has moved on. Otherwise a link that is slower than the writes would never complete one.
-Trees share their unchanged parts, so keeping a state costs only as much as has changed since.
+A site commits only complete states. If every response described the latest state, a site whose link is slower
+than the writes would never complete one. So the feed pins the state of each site's last response. The next
+request names that state as its `target`, and gets the rest of it although the primary has moved on:
+
+    the primary has   request    response
+    state 1           tag 0      the first rows of state 1
+    state 2           target 1   the last rows of state 1, which the site now commits
+    state 3           tag 1      the first rows of state 3
+
+At most one state is pinned for each site. Trees share their unchanged parts, so a pinned state costs only the
+memory of what has changed since.
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ class OfferedTree(NamedTuple):
     """What a response says about it, apart from the rows."""
     tree: RowTree[Any]
     history: RowHistory
-    """It is at `tree` until the next change."""
+    """The history of this prefix. It may have advanced beyond `tree`, and is then of no use for it."""
 
     def changes_for(self, known: KnownRows, capacity: ResponseCapacity) -> TreeChanges:
         """Returns what a site lacks of the tree, as far as it fits. Raises `WireError`."""
@@ -50,8 +58,9 @@ class Offer(Struct, frozen=True):
     """What one site gets of one state of the primary."""
 
     tag: str
-    """A digest of all that the site acts on."""
+    """Identifies the offer. It changes whenever the site would have to commit something."""
     index: int
+    """The Raft index for the site's next blocking query."""
     trees: Sequence[OfferedTree]
     sequence: int = 0
     """A later state has a higher number, also after a restore."""
@@ -65,8 +74,9 @@ class Offer(Struct, frozen=True):
 class Feed:
     """Responds to the requests of all sites for one group of trees.
 
-    A response has about `response_bytes`. If a site finds changes waiting, its response waits until there
-    was none for `quiet_s`, so that it commits a burst of them together.
+    A response has about `response_bytes`. With `quiet_s`, bursts are debounced: a site that is already
+    waiting gets the first change immediately. If its next request finds further changes, the response is
+    delayed until there was none for `quiet_s`, but at most for `BURST_S_MAX`.
     """
 
     def __init__(self, context: ServerContext, response_bytes: int, quiet_s: float = 0.0) -> None:
@@ -97,7 +107,8 @@ class Feed:
     ) -> ChangesResponse:
         """Returns the response for a site. `present()` returns its offer of the present state.
 
-        `site` must differ for a caller that may no longer see what was sent to it, since it gets the rest.
+        The pinned state is stored under `site`. If a caller loses the permission to see that state, either
+        its `site` or the `scope` of its offer must change, because it would otherwise get the rest.
         Raises the errors of `present`, and `WireError`.
         """
         context = self._context
@@ -138,7 +149,11 @@ class Feed:
     async def _next_offer(
         self, request: ChangesRequest, present: Callable[[], Awaitable[Offer]], seen: int
     ) -> Offer:
-        """`seen` counts the calls of `wake` before the last offer. Another may come while one is computed."""
+        """Returns the first offer whose tag differs from the request's, or the present one after the wait.
+
+        `seen` is the value of `_changes` from before the caller computed its offer. Comparing the two
+        detects a call of `wake` during that computation, which would otherwise be lost.
+        """
         context = self._context
         clock = asyncio.get_running_loop().time
         deadline = clock() + wait_s(request.max_query_time_ns, context.blocking_limits, context.rng)

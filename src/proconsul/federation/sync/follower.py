@@ -25,15 +25,19 @@ from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Re
 from proconsul.util.errors import ProconsulError
 
 PROBE_S = 300.0
-"""How often an idle site asks a primary that has refused it. A new token or release make it ask sooner."""
+"""How often an idle site asks a primary that has refused it. A new token or release makes it ask sooner."""
 ACTIVE_PROBE_S = 10.0
-"""How often it asks while lists change or fail. A branch has no other sign of the primary's upgrade."""
+"""How often a site asks while its lists change or fail. That is how a branch notices an upgrade."""
 RATE_LIMITS = RateLimits(rounds_per_s=15.0, rounds_burst=30)
 """A round has three calls, and a branch may make 50 in a second."""
 
 
 class Follower:
-    """Replicates one unit. `lists` has a replicator for each of its kinds that reports show."""
+    """Replicates one unit.
+
+    `lists` has the list replicators of its kinds, by the names that reports use. They run only as the
+    fallback. At other times, they show the status of the replication by changes.
+    """
 
     def __init__(
         self,
@@ -102,7 +106,10 @@ class Follower:
         return [(loop.status.primary_index, loop.status.failures) for loop in self._lists.values()]
 
     async def _is_refused(self, token: str) -> bool:
-        """A primary that does not respond counts as willing, so that lists do not run when it returns."""
+        """Returns True if an obstacle is known, or the primary responds with a refusal.
+
+        A failed call is no refusal. Otherwise, lists would still be running when the primary returns.
+        """
         try:
             await call_primary(self._context, self._kinds, UnitChangesRequest(token=token))
         except ListsNeededError:

@@ -16,7 +16,7 @@ from proconsul.domain.kv.sharing import SharedRow
 from proconsul.federation.sync.tree import RowTree, bucket_of, size_of, split_hashes
 
 CHANGED_KEYS_MAX = 4096
-"""The most changes that are remembered for one prefix."""
+"""The most changed keys that are remembered for one tree."""
 
 
 class _Change(NamedTuple):
@@ -27,7 +27,7 @@ class _Change(NamedTuple):
 
 
 class ResponseCapacity:
-    """The bytes that may still be added to a response. It ends with the row that exceeds them."""
+    """The bytes that may still be added to a response. Its last row may exceed them."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.remaining_bytes = limit_bytes
@@ -37,7 +37,7 @@ class RowHistory:
     """The present rows of one tree, and the changes that led to them."""
 
     def __init__(self, tree: RowTree[Any], changes_max: int = CHANGED_KEYS_MAX) -> None:
-        """It remembers at most `changes_max` calls of `advance`."""
+        """Remembers the last `changes_max` changes, as long as they have at most `CHANGED_KEYS_MAX` keys."""
         self.tree = tree
         self._changes_max = changes_max
         self._changes: deque[_Change] = deque()

@@ -1,4 +1,4 @@
-"""Commits the commands that make a site's rows equal to the received ones, all at once."""
+"""Commits the commands that make a site's rows equal to the received ones, in one transaction."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ class UnitPlanner(Protocol):
     """Decides how a site stores the rows of one unit."""
 
     async def prepare(self, difference: TreeDifference, token: str) -> bool:
-        """Does what has to precede a commit. Returns False if that has changed the primary's state."""
+        """Runs before a complete state is committed. `token` is the replication token.
+
+        Returns False if it has changed the primary's state. The caller then fetches again instead.
+        """
 
     def plan(self, difference: TreeDifference) -> Steps[Plan]:
         """Returns the commands for a complete state. Raises `WireError`."""
@@ -77,7 +80,7 @@ class UnitPlanner(Protocol):
 async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
     """Proposes one command in the form that every release reads. Returns False if the state refuses it.
 
-    Most changes are of one row, so they leave no guard in the log that could stop a downgrade (ADR 35).
+    Most changes affect one row. Unlike a batch, this leaves no guard that could stop a downgrade (ADR 35).
     """
     try:
         if command.type is MessageType.CONFIG_ENTRY:
@@ -90,7 +93,10 @@ async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
 
 
 async def commit_batch(context: ServerContext, commands: list[PlannedCommand]) -> list[str]:
-    """Applies the commands at once. Returns why some were left out. Raises Raft's errors and `StateError`."""
+    """Applies the commands atomically, except for those that are malformed or that the state refuses.
+
+    Returns "subject: reason" for each of those. Raises Raft's errors and `StateError`.
+    """
     parts, included, refusals = await run_steps(_parts(context, commands), internal=True)
     if included:
         refused: dict[int, str] = await commit_parts(context, MessageType.BATCH, parts)

@@ -2,6 +2,17 @@
 
 All state is in the leader's memory, and follows from the store. Sites say what they have in each request, so
 nothing polls them. A primary that no site has asked does no work.
+
+The leader numbers the states of a unit in sequence. A site reports only the digests of the trees that it has
+committed, so the leader compares those with the site's view of a numbered state. A change has arrived once
+the digests have matched for its state or a later one. For example, for a change that has made state 7:
+
+    the site's digests equal its view of                          progress
+    state 6, which differs from its view of 7                     BEHIND
+    state 6 and state 7, since the change is outside its view     ARRIVED
+    state 8, while the primary is at state 9                      ARRIVED
+
+Positions are lost when the leader changes. A site is `UNREPORTED` until its first request to the new one.
 """
 
 from __future__ import annotations
@@ -54,7 +65,8 @@ _MAY_READ: Mapping[RowKind, Callable[[Authorizer], bool]] = {
     RowKind.ROLES: lambda acl: acl.acl_read(),
     RowKind.TOKENS: lambda acl: acl.acl_write(),
 }
-"""What a full member's token needs. It gets all rows of a kind or none, so a missing row was deleted."""
+"""The permissions that a full member's token needs. Responses are never filtered, so a site knows
+that a missing row was deleted."""
 
 
 class SiteProgress(Enum):
@@ -79,9 +91,9 @@ class _Position(Struct):
     """The digest of each kind that it copies."""
     is_incomplete: bool
     sequence: int = 0
-    """The latest state of which it is known to have its view."""
+    """The number of the latest state whose view the site is known to have committed."""
     compared: int = 0
-    """The latest state with which it was compared. It is at least `sequence`."""
+    """The number of the latest state with which `stored` was compared. `sequence <= compared`."""
 
     def note(self, offer: Offer | None) -> None:
         """Advances to the state of an offer, if the site has stored exactly that."""
@@ -159,7 +171,7 @@ class _Unit:
 
 
 async def _until_deposed(loop: Callable[[], Awaitable[None]]) -> None:
-    """A loop may notice the end of this leader's role before its routines are cancelled."""
+    """Runs a loop, and returns quietly if it notices the loss of leadership before it is cancelled."""
     with suppress(DomainError, NoLeaderError):
         await loop()
 
@@ -214,7 +226,11 @@ class ChangePublisher:
             self.progressed.fire()
 
     async def changes(self, request: UnitChangesRequest, call: Call) -> ChangesResponse:
-        """`Replication.Changes`. A site that cannot get all rows of a kind is told to use lists."""
+        """`Replication.Changes`: returns the rows that a site lacks, and records its position.
+
+        If the site cannot get all rows of a kind, the response has only a `refusal`, and the site uses lists.
+        Raises `RequestError`, `PermissionDeniedError`, `NoLeaderError`, or `DomainError` in a secondary.
+        """
         context = self._context
         if request.require_consistent:
             await context.consistent_read()
@@ -269,7 +285,8 @@ class ChangePublisher:
         earlier = unit.positions.get(site)
         if earlier and earlier.stored == stored:
             position.sequence = position.compared = earlier.sequence
-        position.note(unit.feed.last_sent(site))  # Under constant writes, it is never current.
+        # Under constant writes, a site never has the present state, but it has the one that was last sent.
+        position.note(unit.feed.last_sent(site))
         unit.positions[site] = position
         self.progressed.fire()
         return position

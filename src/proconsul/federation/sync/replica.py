@@ -1,4 +1,4 @@
-"""A site's side: it receives one unit from the primary, and commits each complete state at once.
+"""A site's side: it receives one unit from the primary, and commits each complete state atomically.
 
 The loop and the evidence of ADR 17 are those of `server.replication.replicator`. The site compares the
 received rows with its own state and not with an earlier response, so nothing about a transfer is stored.
@@ -51,11 +51,11 @@ RETRY_NS = 5 * 10**9
 
 
 class ListsNeededError(Exception):
-    """A server or the replication token rules out this way of replicating. It ends the replicator."""
+    """A server or the replication token rules out replication by changes. The `Follower` then uses lists."""
 
 
 def obstacle(context: ServerContext) -> Refusal | None:
-    """Returns the known server, here or in the primary, because of which this site has to use lists."""
+    """Returns why a server here or in the primary forces this site to use lists, or None if none does."""
     if context.raft_servers().capabilities != THIS_BUILD.capabilities:
         return Refusal("a server here runs Consul or an older release, or is not known")
     if not context.replicas.primary().has(Capability.SYNCHRONISATION):
@@ -100,7 +100,7 @@ class UnitReplica:
         planner: UnitPlanner,
         timers: Sequence[str] = (),
     ) -> None:
-        """`timers` has the prefixes of Consul's metrics for the durations of `fetch` and `commit`."""
+        """`timers` has the prefixes of Consul's metrics for the durations of `fetch` and `apply`."""
         self._timers = timers
         self._context = context
         self._kinds = kinds
@@ -118,7 +118,9 @@ class UnitReplica:
         self._committed_sequence = 0
         """The sequence of our own state after that commit."""
         self._is_incomplete = False
+        """True if that commit has left out a row, or has stored one as a denial."""
         self._has_problems = False
+        """True if that commit has reported any problem. The next round then runs even without a change."""
 
     @contextmanager
     def _timed(self, step: str) -> Iterator[None]:
@@ -148,7 +150,12 @@ class UnitReplica:
         return TreeDifference(await self._local_trees(list(received)), received)
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, ChangesResponse | None]:
-        """Receives the primary's rows. Returns None in place of the response if there is nothing to do."""
+        """Receives the primary's rows into memory. Returns its index, and the last response.
+
+        The response is None if there is nothing to commit. It is incomplete if a deleted token has to be
+        committed first, and the next call then continues the transfer. Raises `ListsNeededError`,
+        `ProconsulError` or `TimeoutError`.
+        """
         self._token = token
         resume = self._unfinished
         self._unfinished = None
@@ -192,9 +199,8 @@ class UnitReplica:
         Raises `IncompleteCopyError` if some rows lack their effect, which delays no later change.
         """
         if not last_index:
-            await (
-                self._context.barrier()
-            )  # A round that has failed may have left a command in the log.
+            # A round that has failed may have left a command in the log.
+            await self._context.barrier()
         require_no_obstacle(self._context)
         await self._commit_plan(await self._urgent_plan(), progress)
         if not self._transfer.is_complete(rows):
@@ -224,7 +230,8 @@ class UnitReplica:
         for warning in plan.warnings:
             progress.log.warning("%s", warning)
         progress.begin(len(plan.commands))
-        # An ordinary command is checked, and may keep a part of the row that it replaces.
+        # The state may refuse an ordinary command, or keep a part of the old row, such as a `LegacyID`. So
+        # we plan again afterwards, and a batch writes any remaining difference.
         if len(plan.commands) == 1 and await commit_alone(self._context, plan.commands[0]):
             progress.log_deleted(plan.deleted)
             plan = await self._plan()

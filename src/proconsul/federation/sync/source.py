@@ -56,7 +56,10 @@ class UnitReader(Protocol):
 def mirror_changes(
     mirror: dict[K, V], table: Mapping[K, V], keys: Iterable[K] | None
 ) -> list[tuple[V | None, V | None]]:
-    """Makes `mirror` equal to `table` at these keys, or at all for None. Returns the old and new rows."""
+    """Makes `mirror` equal to `table` at `keys`, or at all keys if that is None.
+
+    Returns a pair (old, new) for each row that is not the same object in both. None stands for no row.
+    """
     changes = []
     for key in [*mirror.keys() - table.keys(), *table] if keys is None else keys:
         old = mirror.get(key)

@@ -1,7 +1,15 @@
 """Receives the primary's rows into memory, until all trees equal one moment of its store.
 
-Nobody sees these rows before the caller commits them. An interrupted transfer resumes, since what was
-received counts only by its digest.
+This is anti-entropy with Merkle trees, as in Dynamo (DeCandia et al., 2007). For each tree:
+
+1. The site sends its digest. Usually the primary remembers that digest, and responds with the rows that have
+   changed since. That completes the transfer in one round trip.
+2. Otherwise, or if those rows do not fit, the response has the digests of all buckets.
+3. The site sends the hashes of its rows in the buckets that differ. It gets the rows that it lacks, and the
+   hashes of those to delete. This step repeats until the digests are equal.
+
+Nobody sees these rows before the caller commits them. A request describes all that was received so far, so
+an interrupted transfer continues where it stopped, even with another leader.
 """
 
 from __future__ import annotations
@@ -18,7 +26,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.util.goquote import go_quote
 
 NAMED_ROWS_MAX = 4096
-"""A request ends with the bucket whose hashes exceed this number."""
+"""About the most row hashes in one request. A bucket is never split, so the last one may exceed it."""
 STALLS_MAX = 4
 """After so many responses without progress, the transfer fails, so that the replicator backs off."""
 
@@ -86,7 +94,7 @@ class Transfer:
         return await run_steps(tree.patched(surplus, rows), internal=True)
 
     def _continuation(self, response: ChangesResponse) -> ChangesRequest:
-        """Names our rows in the buckets that differ. Without the buckets' digests, it requests them."""
+        """Returns the next request, with the hashes of our rows in the buckets that differ."""
         known = []
         capacity = NAMED_ROWS_MAX
         for changes in response.shares or ():

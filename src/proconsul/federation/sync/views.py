@@ -19,7 +19,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.state.sorted_rows import SortedRows
 
 BRANCH_CHANGES_MAX = 32
-"""A branch's tree advances only a few times between two of its requests, and there may be many branches."""
+"""The changes that a branch's tree remembers. It advances only a few times between two of its requests."""
 LIVE_TOKENS_S = 60.0
 """The tree of `LIVE_TOKENS` serves only long transfers, so it is dropped once it was unused for this long."""
 
@@ -33,7 +33,7 @@ class SiteKey(NamedTuple):
 
 
 class SiteView:
-    """The trees of one branch, or with None those of the full members.
+    """The trees of one branch, or those of all full members if `branch` is None.
 
     All views share the lock `building`. A new leader gets requests from all sites at once, and would
     complete none in time if it hashed all rows for them concurrently.
@@ -45,7 +45,7 @@ class SiteView:
         self._histories: dict[RowKind, RowHistory] = {}
         self._live_tokens_until = 0.0
         self.updating = asyncio.Lock()
-        """Hold it while you take a state and get its trees, so that no tree goes back."""
+        """Hold it while you take a state and get its trees, so that no tree returns to an earlier state."""
 
     async def tree(self, kind: RowKind, state: UnitState) -> OfferedTree:
         """Returns the tree of one kind in this state."""
