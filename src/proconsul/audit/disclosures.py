@@ -13,7 +13,7 @@ from proconsul.rpc import methods as m
 from proconsul.rpc.table import Method
 
 OWNERS_MAX = 16
-"""A secondary lists all tokens after each change, so a line names only a few."""
+"""A secondary may read all tokens with one request, so a line names only a few."""
 
 
 def _of_tokens(tokens: Iterable[Any] | None) -> list[tuple[str, str]]:

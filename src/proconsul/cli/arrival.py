@@ -1,7 +1,7 @@
-"""Says which datacenters have the change that a command has made: the flag `-wait`, and the one wording.
+"""Reports which datacenters have the change that a command has made, and implements the flag `-wait`.
 
-Our own commands always say it, and wait for `DEFAULT_WAIT_S`. Commands that Consul has keep their standard
-output, exit status and speed, so they ask only with the flag.
+Our own commands always print the report, and wait up to `DEFAULT_WAIT_S` for it. Commands that Consul has
+keep their standard output, exit status and speed, so they request it only with the flag.
 """
 
 from __future__ import annotations
@@ -72,7 +72,10 @@ def refuse_with_dry_run(parsed: Parsed) -> None:
 
 
 def await_on_request(parsed: Parsed, client: Client, kind: str | None) -> int:
-    """Ends a command that Consul has, and returns its exit status. `kind` is None for a local change."""
+    """Implements `-wait` for a command that Consul has. Returns its exit status: 0 or `NOT_ARRIVED`.
+
+    `kind` is the kind of data that was written, or None if other datacenters do not copy it.
+    """
     if not is_demanded(parsed):
         return 0
     if kind is None:
@@ -108,8 +111,9 @@ def conclude_repeatable(
 ) -> int:
     """Ends a command whose write returns an `Arrival` itself, and returns the exit status.
 
-    It repeats the write until all have confirmed. The document gets the last confirmations. The wait
-    counts from `began`, the monotonic time before the first write, since that has waited already.
+    `repeat` sends the idempotent write again, until all sites have confirmed or the wait is over. `document`
+    is the first response, and is updated in place with the last confirmations. The wait counts from `began`,
+    the value of `time.monotonic()` before the first write, because that write has waited, too.
     """
     from proconsul.client import ApiError
 
@@ -131,7 +135,7 @@ def conclude_repeatable(
 
 
 def _report_in(document: dict[str, Any]) -> Report:
-    """Release 0.3.0 only lists those that have not confirmed. Remove in 0.5.0."""
+    """Returns the response's `Arrival`. That of 0.3.0 has none, but lists names. Remove that in 0.5.0."""
     if report := document.get("Arrival"):
         return dict(report)
     names = [*document["Unconfirmed"], *document.get("Offline", ())]
@@ -139,7 +143,7 @@ def _report_in(document: dict[str, Any]) -> Report:
 
 
 def _exit_status(parsed: Parsed, report: Report) -> int:
-    """Returns `NOT_ARRIVED`, and says why, if `-wait` has not got what it demands. Otherwise returns 0."""
+    """Returns `NOT_ARRIVED`, and says why, if `-wait` is given and a site has not confirmed. Else 0."""
     if not is_demanded(parsed) or not (report.get("Error") or report["Pending"]):
         return 0
     err("Error: The change was made and stays in force, but not all sites have confirmed it.")
@@ -175,14 +179,15 @@ def _listed(sites: Iterable[dict[str, Any]]) -> str:
 
 def _is_awaited(parsed: Parsed, report: Report) -> bool:
     """Only `-wait` waits for a site that is away, and nothing waits for one that cannot confirm."""
-    hopeful = (site for site in report["Pending"] if not site.get("Final"))
-    return any(is_demanded(parsed) or not site.get("Stalled") for site in hopeful)
+    sites = (site for site in report["Pending"] if not site.get("Final"))
+    return any(is_demanded(parsed) or not site.get("Stalled") for site in sites)
 
 
 def _query(parsed: Parsed, client: Client, kind: str) -> Report:
     """Asks the primary, also across a change of its leader. It raises nothing, since the write has succeeded.
 
-    The first request is short even with `-wait`, so that a later promotion or recovery can be noticed.
+    The first request is short even with `-wait`. Its `History` is the baseline by which a later response
+    reveals a promotion or a recovery, either of which may have lost the write.
     """
     from proconsul.client import ApiError
     from proconsul.domain.errors import AclNotFoundError
@@ -194,7 +199,7 @@ def _query(parsed: Parsed, client: Client, kind: str) -> Report:
         left_s = max(deadline - time.monotonic(), 0)
         wait_s = left_s if report else min(left_s, DEFAULT_WAIT_S)
         try:
-            latest = _ask(client, kind, wait_s, awaits_all=is_strict)
+            latest = _request_report(client, kind, wait_s, awaits_all=is_strict)
         except ApiError as error:
             if isinstance(error, AclNotFoundError) and client.settings.token != ANONYMOUS_SECRET:
                 client = client.using(token=ANONYMOUS_SECRET)  # The command has logged out.
@@ -213,7 +218,7 @@ def _query(parsed: Parsed, client: Client, kind: str) -> Report:
         time.sleep(min(POLL_S, max(deadline - time.monotonic(), 0)))
 
 
-def _ask(client: Client, kind: str, wait_s: float, *, awaits_all: bool) -> Report:
+def _request_report(client: Client, kind: str, wait_s: float, *, awaits_all: bool) -> Report:
     federation = client.using(datacenter="", timeout_s=wait_s + RESPONSE_S).federation
     return federation.arrival(kind=kind, wait=f"{wait_s:.3f}s", all=awaits_all).raw
 

@@ -58,6 +58,7 @@ meantime."""
 
 _REPLICATION = "consul.raft.replication"
 APPLIED_POLL_S = 0.01
+"""How often `until_applied` checks. It runs only before a stop, or for a downgraded follower."""
 LEADER_PROBE_DELAYS_S = (0.0, 0.02, 0.1, 0.5)
 """The pauses before each attempt to connect to the host of a leader that may be gone."""
 

@@ -185,9 +185,10 @@ class RaftNode:
         _ = self._engine.scope.supervise("snapshots", self._snapshotter.loop)
 
     async def drain(self, timeout_s: float) -> None:
-        """Prepares a stop after which a snapshot can replace all entries that need one of `Config.features`.
+        """Prepares a stop, so that the last snapshot covers all entries that need one of `Config.features`.
 
-        It refuses further ones, and waits until the others are applied. Raises `TimeoutError` or `Halted`.
+        An older release could not start with such an entry in its log. This server refuses further ones from
+        the leader, and waits until those in its log are applied. Raises `TimeoutError` or `Halted`.
         """
         await self._raft_loop.run(self._engine.drain(timeout_s))
 

@@ -2,7 +2,8 @@
 
 A request names the digest of the previous response in `delta_base`. A server that remembers that response
 replaces the unchanged chunks by references to it. The caller restores the exact bytes and checks their
-digest, so replication still compares complete lists. Consul ignores the field, and responds as usual.
+digest, so it still compares complete lists. Consul ignores the field, and responds as usual. Config entries,
+intentions and ACLs need this only where `federation.sync` cannot run.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from proconsul.util.errors import ProconsulError
 
 GRACE_S = 0.1
-"""A call without any response gets this time to raise its own error, which names the server."""
+"""`complete_by` waits this much longer, so that a call without any response raises its own, clearer error."""
 
 
 class TransportError(ProconsulError):

@@ -31,6 +31,7 @@ class ForwardedCall(Struct, eq=False):
     """The stream of the call itself, unless it is batched."""
 
     def is_delayed(self, now: float) -> bool:
+        """Returns True if the caller needs heartbeats: its response is overdue, or is being transferred."""
         if now >= self.due_at + HEARTBEAT_S:
             return True
         stream = self.stream

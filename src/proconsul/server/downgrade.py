@@ -20,6 +20,7 @@ log = logging.getLogger("proconsul.server")
 
 STOP_S = 30.0
 DRAIN_S = 3.0
+"""How long a stopping server waits for the guarded commands in its log to be committed and applied."""
 
 
 async def snapshot_at_first_use(store: Store, raft: RaftNode) -> None:

@@ -123,7 +123,7 @@ def replace_unchecked(tx: Transaction, kind: str, name: str, entry: c.ConfigEntr
 
 
 def apply_copy(tx: Transaction, body: bytes) -> None:
-    """Writes an entry exactly as the primary has it, or deletes it. It need not fit to the others."""
+    """Writes an entry exactly as the primary has it, or deletes it, without checking it against others."""
     op, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
         kept.apply_entry(tx, op, kind, struct)

@@ -34,6 +34,7 @@ from proconsul.util.printable import printable
 
 POLL_S = 1.0
 RESPONSE_S = 10.0
+"""How long a revocation is repeated while it gets no response."""
 _BRANCH_FLAG = bool_flag("branch", "The first argument is a branch, and not a machine.")
 _KEEP_FLAG = bool_flag(
     "keep-connections", "Close no open connections, because the machine is not stolen."

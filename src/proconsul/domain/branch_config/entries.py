@@ -73,7 +73,7 @@ def entry_for(
 
 
 def distinguished(entry: c.ConfigEntry, branches: Set[str]) -> Set[str]:
-    """Returns the branches whose result of `entry_for` may differ from that of any other name."""
+    """Returns the branches that may get their own copy from `entry_for`. All others get the same one."""
     names_sites = entry.KIND == c.MESH or isinstance(entry, c.SharedKeysConfigEntry)
     return branches if names_sites else shared_with(entry) & branches
 

@@ -22,7 +22,7 @@ class ArrivalRequest(QueryOptions, frozen=True):
 
 
 class PendingSite(GoStruct, frozen=True):
-    """A datacenter that has not confirmed a change. The strings are empty for a weak token."""
+    """A datacenter that has not confirmed a change. Its strings are empty without `operator:read`."""
 
     datacenter: str = ""
     reason: str = ""

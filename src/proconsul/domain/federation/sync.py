@@ -36,7 +36,11 @@ class RowKind(StrEnum):
 
 
 class KnownRows(GoStruct, frozen=True, gc=False):
-    """What a site has of one tree: the rows with the digest `base`, except in `buckets`."""
+    """What a site has of one tree, in a form from which the primary computes the missing rows.
+
+    Without buckets, the site has exactly the tree with the digest `base`. During a longer transfer, `base` is
+    the primary's digest, and the site lists its own rows in some of the buckets that still differ.
+    """
 
     prefix: str = ""
     base: str = ""

@@ -14,8 +14,10 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.util.errors import NewerDataError, WireError
 
 COMMAND_CAPABILITIES = (Capability.CONFIG_TRANSACTIONS, Capability.SYNCHRONISATION)
-"""Only commands need these, and no row does. A snapshot therefore takes an older server past such a command.
-The positions are the bits of Raft's features, which servers exchange, so only append to it."""
+"""The capabilities that only commands need, and no stored row. An older server that cannot apply such a
+command can still load a snapshot with its effect.
+
+Only append to this tuple: each position is a bit of Raft's features, which servers exchange."""
 RAFT_FEATURES = (1 << len(COMMAND_CAPABILITIES)) - 1
 
 

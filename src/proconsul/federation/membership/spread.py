@@ -11,7 +11,7 @@ from proconsul.server.context import ServerContext
 from proconsul.util.refusal import Refusal
 
 ATTEMPT_S_MIN = 3.0
-"""An exchange gets at least this long, because a caller that does not wait would learn nothing."""
+"""The shortest timeout of an exchange. Without it, a request with no wait would confirm no datacenter."""
 
 
 class RecordSpreader:
@@ -30,11 +30,11 @@ class RecordSpreader:
         self.sites = sites
 
     async def spread(self, timeout_s: float | None = None) -> ArrivalReport:
-        """Calls each datacenter once, unless it is known to be away."""
+        """Sends the record to each datacenter that is not known to be away, and reports which have it."""
         return self.sites.report_calls(await self.failures(timeout_s))
 
     async def failures(self, timeout_s: float | None = None) -> dict[str, Refusal | None]:
-        """Makes those calls. Returns why each datacenter does not enforce the record, or None if it does."""
+        """Sends the record. Returns for each datacenter why it does not enforce it, or None if it does."""
         context = self._context
         # Other branches hear of a branch's change from the full members.
         unasked = context.membership.roles.branches if context.is_branch else ()

@@ -42,6 +42,7 @@ from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
 
 RESPONSE_BYTES = 256 << 10
+"""The approximate size of one response. A larger difference takes several."""
 LAG_S = 10.0
 """A datacenter lags if it has lacked a change for this long."""
 

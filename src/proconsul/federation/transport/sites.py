@@ -19,7 +19,11 @@ _UNITS_S = {"day": 86400, "hour": 3600, "minute": 60, "second": 1}
 
 
 class SiteRoster:
-    """`has_called_since(name, pinged_at)` is True if a datacenter that we cannot reach still calls us."""
+    """The other datacenters, as this server knows them.
+
+    `has_called_since(name, pinged_at)` returns True if a datacenter still calls us, although it last answered
+    a ping at that time (event loop's clock). Such a datacenter is not away, even if we cannot reach it.
+    """
 
     def __init__(
         self,

@@ -55,7 +55,7 @@ class FollowerProgress(Struct):
     stop_at: int | None = None
     """The follower was removed. It gets entries up to this index and is then forgotten."""
     features: int | None = None
-    """From its last response. It is None after a failure, since another program may have been started."""
+    """The features in its last response. None after a failure, since it may restart as another release."""
 
     @property
     def is_unreached(self) -> bool:

@@ -3,8 +3,9 @@
 Follows `replication.go` of hashicorp/raft 1.1.2, with two differences: the local disk and the followers are
 written at the same time, and a heartbeat to an idle follower carries the commit index.
 
-A server may return as an older release, which an entry from its absence would halt. Each response therefore
-has the follower's features, and an entry that needs another one reaches it only inside a snapshot (ADR 35).
+One extension is our own (ADR 35). A stopped server may return as an older release, and would halt at a missed
+entry that it cannot apply. So each response names the follower's features. If an entry needs a feature that
+the follower lacks, the leader sends a snapshot that contains its effect instead.
 """
 
 from __future__ import annotations
@@ -282,9 +283,17 @@ class Replication:
         return not self._withholds(progress, state.log.get(progress.next))
 
     def _withholds(self, progress: FollowerProgress, entry: Entry) -> bool:
-        """Returns True if the follower may be unable to apply an entry, and the quorum does not need it.
+        """Returns True if the entry must not be sent to this follower, which may be unable to apply it.
 
-        Otherwise nothing could be committed any more, whereas a follower that halts reports the remedy.
+            the follower's features   the entry                                result
+            include the needed ones   any                                      send it
+            are unknown               any that needs one                       wait for a response
+            lack one                  is committed                             send a snapshot instead
+            lack one                  can be committed by the other voters     wait until it is
+            lack one                  needs such a follower for its quorum     send it
+
+        In the last case, the follower halts and logs the remedy. Withholding the entry would instead block
+        all later commits, without an error that says why.
         """
         state = self._state
         if not (needed := state.config.features_needed(entry.data)):

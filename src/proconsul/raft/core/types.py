@@ -99,7 +99,7 @@ class Config(Struct, frozen=True):
     pre_vote: bool = True
     """Ask the voters before an election. Otherwise, a server that returns may depose the leader."""
     features: int = 0
-    """A bit for each type of command that this server can apply, and that some other program cannot."""
+    """A bit for each type of command that this server can apply, but Consul or an older release cannot."""
     features_needed: Callable[[bytes], int] = _no_features
     """Returns those bits for an entry's data. A follower that lacks one gets a snapshot in its place."""
 

@@ -192,7 +192,11 @@ class BatchClient:
         self._set_timer(min(waiting, default=math.inf))
 
     def _stalls_at(self, call: _Pending) -> float:
-        """The bytes of this stream belong to other calls, so only those of the connection count."""
+        """Returns the extended deadline of an overdue call, which may be in the past.
+
+        All batched calls share one stream, so its bytes say nothing about this call. Across a WAN, the call
+        waits for a limited time while the connection is busy. Otherwise, it waits while heartbeats arrive.
+        """
         if self._is_remote:
             queued_until = call.began + QUEUE_FACTOR * call.idle_s
             return min(queued_until, self._stream.session.progress.stalls_at(call.idle_s))

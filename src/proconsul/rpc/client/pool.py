@@ -453,5 +453,9 @@ class ConnectionPool:
 
 
 def _deadline_of_repetition(failed: PooledConnection, deadline: float) -> float:
-    """A transfer may have outlasted its deadline, so its first repetition keeps the time it has earned."""
+    """Returns the deadline for repeating a call whose connection has failed.
+
+    The original deadline may have passed during a slow transfer. The repetition therefore gets the time that
+    the failed connection had earned, but at most `CALL_S`.
+    """
     return max(deadline, min(failed.session.progress.earned_until, failed.loop.time() + CALL_S))

@@ -198,9 +198,10 @@ class RpcServerSession:
 
 @contextmanager
 def until_stalled(stream: PushStream, began: float) -> Iterator[None]:
-    """Raises `TimeoutError` in its block if the message that `began` then (event loop's clock) has stalled.
+    """Raises `TimeoutError` in its block once a message has stalled. `began` is on the event loop's clock.
 
-    Only a multiplexed stream measures progress. Agents use other streams just for short calls.
+    The message has `STALL_S` from then, and longer while it makes progress. Only a multiplexed stream
+    measures progress, which suffices because agents use other streams just for short calls.
     """
     stall_s = progress.STALL_S
     extension = None

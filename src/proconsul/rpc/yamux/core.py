@@ -1,9 +1,9 @@
 """A yamux session without I/O. Bytes go in; events and bytes come out.
 
 Follows hashicorp/yamux with its defaults, as Consul uses it: window 256 KB, backlog 256, a keepalive ping
-every 30 s, which must be answered within 10 s. Unlike there, windows can grow (`yamux.window`), and a ping
-does not time out while other bytes arrive, and a window update of 0 bytes is a heartbeat, which Consul
-ignores. Every change of a stream's state happens in this file.
+every 30 s, which must be answered within 10 s. Unlike there, windows can grow (`yamux.window`), bulk data
+can be paced (`yamux.pacing`), and a ping does not time out while other bytes arrive. A window update of 0
+bytes is our heartbeat, which Consul ignores. Every change of a stream's state happens in this file.
 
 The states of a stream, depending on who has sent SYN, FIN or RST:
 
@@ -179,7 +179,9 @@ class SessionCore:
         """True if there are frames that `receive` has not handled yet. Call it again with b""."""
         self._out: list[bytes] = []
         self._events: list[YamuxEvent] = []
-        self._pings_sent = self._keepalive_number = 0
+        self._pings_sent = 0
+        self._keepalive_number = 0
+        """The number of the last ping that checks liveness. The others belong to the pacer."""
         self.round_trips_s: tuple[float, ...] = ()
         """The times of the last pings."""
         self._ping_sent_at: float | None = None
@@ -512,7 +514,7 @@ class SessionCore:
             self._finish(stream_id, stream)
 
     def _send_ping(self) -> int:
-        """Returns the number of the ping. Its value has the low 31 bits of that."""
+        """Queues a ping, and returns its number. Only the low 31 bits of that number are sent."""
         self._pings_sent += 1
         value = self._pings_sent % PACED | (0 if self.pacer is None else PACED)
         self._frame(wire.PING, wire.SYN, 0, value)
@@ -526,6 +528,7 @@ class SessionCore:
             if self._peer_parity and self.round_trips_s:  # The client's pings serve both ends.
                 self._next_keepalive = now + self.config.keepalive_interval_s
             return
+        # The reply has 31 bits of the number, so take the latest ping that ends with those.
         number = self._pings_sent - (self._pings_sent - header.length) % PACED
         if self.pacer is not None and (count := self.pacer.acknowledge(number, now)):
             self._events.append(Acknowledged(count))

@@ -4,6 +4,9 @@ The windows of yamux begin at 256 KB for each stream, which is two seconds of a 
 not help, because those bytes wait in sockets and gateways. So the sender follows each chunk with a ping, and
 takes the reply as an acknowledgement. Every implementation of yamux answers pings. The limit follows the
 queueing delay as in FAST TCP (Wei et al., 2006), and the empty path is measured again as in BBR's ProbeRTT.
+
+The limit is the amount that the link delivers in one empty round trip plus the allowed delay. At 1 Mbit/s and
+80 ms, that is 125 kB/s * (0.08 s + 0.25 s), or 41 kB. A short call then waits 0.25 s behind bulk data.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ class Pacer:
         self._base_at = -math.inf
 
     def needs_base(self, now: float) -> bool:
-        """True if a ping without a chunk is due, which must be sent while nothing is in flight."""
+        """True if the empty round trip has to be measured again, by a ping while no data is in flight."""
         return now > self._base_at + BASE_AGE_S_MAX
 
     def next_chunk_bytes(self, now: float) -> int:
@@ -66,7 +69,7 @@ class Pacer:
     def acknowledge(self, number: int, now: float) -> int:
         """Handles the reply to a ping. Returns the bytes that it acknowledges.
 
-        It counts for all earlier pings, because Consul may reorder or drop its replies.
+        A reply also acknowledges all earlier pings, because Consul may reorder or drop its replies.
         """
         before = self.in_flight_bytes
         while self._pings and self._pings[0].number <= number:

@@ -1,9 +1,17 @@
 """Tells a slow transfer from one that has stalled, so that no message needs a limit for its total time.
 
-A message may outlast its deadline while its connection moves `CONNECTION_BYTES_PER_S_MIN`, and its own
-stream `STREAM_BYTES_PER_S_MIN`. The first rate applies to the connection, because concurrent messages share a
-link. The second keeps a hostile peer from holding many streams with the bytes of one. This is the minimum
-data rate of Apache's mod_reqtimeout, with a bound on the time that a burst earns.
+Bytes that move earn time, as with the minimum data rate of Apache's mod_reqtimeout. A connection earns one
+second for each `CONNECTION_BYTES_PER_S_MIN`, a stream for each `STREAM_BYTES_PER_S_MIN`, and neither can save
+more than `STALL_S`. A message outlasts its deadline only while both have time left. For a call of 15 s:
+
+    the peer sends        the call
+    nothing               fails after 15 s
+    2 kB a second         fails after 15 s
+    100 kB a second       continues until it is complete
+    1 MB, then nothing    fails 15 s after the last byte
+
+The higher rate applies to the whole connection, because concurrent messages share a link. The rate for each
+stream keeps a hostile peer from holding many streams open with the bytes of one.
 """
 
 from __future__ import annotations
@@ -32,6 +40,7 @@ class TransferProgress(Struct, gc=False):
     """moved_at < earned_until <= moved_at + STALL_S, once bytes have moved."""
 
     def add(self, count: int, now: float) -> None:
+        """Credits the time that `count` bytes have earned."""
         earned_until = max(self.earned_until, now) + count / self.bytes_per_s_min
         self.earned_until = min(earned_until, now + STALL_S)
         self.moved_at = now

@@ -95,10 +95,14 @@ class YamuxStream:
         self._busy = busy
 
     def stalls_at(self, idle_s: float, queued_since: float | None = None) -> float:
-        """Returns when the present message has stalled, unless more bytes move or a heartbeat arrives.
+        """Returns when the present message stalls, unless more bytes move or a heartbeat arrives.
 
-        The connection may be idle for `idle_s`. With `queued_since`, the message may wait behind those of
-        other streams from that time on. Times are on the event loop's clock.
+        It stalls as soon as the connection or this stream has used up its earned time, or has been idle for
+        `idle_s`. A heartbeat overrides both for `idle_s`.
+
+        Across a WAN, a response may be queued behind those of other streams. Pass the time from which it is
+        expected as `queued_since`. This stream may then be idle `QUEUE_FACTOR` times as long, provided that
+        the connection makes progress. Times are on the event loop's clock.
         """
         queue_s = idle_s if queued_since is None else QUEUE_FACTOR * idle_s
         own = -math.inf if queued_since is None else queued_since + queue_s

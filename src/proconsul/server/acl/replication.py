@@ -1,4 +1,4 @@
-"""Copies policies, roles and tokens from the primary into a secondary's Raft.
+"""Copies policies, roles and tokens into a secondary's Raft by lists, where `federation.sync` cannot run.
 
 Follows agent/consul/acl_replication.go. The primary's list tells by their hashes which rows
 differ. Only these are fetched whole, and committed in batches. `replicated` knows what differs between

@@ -21,7 +21,8 @@ async def commit_parts(
 ) -> Any:
     """Numbers and proposes the parts. Returns the command's result. Raises Raft's errors and `StateError`.
 
-    Commands with several parts wait for each other, because a first part ends any unfinished command.
+    Only one command with several parts is proposed at a time, because the state machine discards an
+    unfinished one when the first part of another arrives.
     """
     operation = context.rng.getrandbits(63)
     result = None

@@ -152,7 +152,7 @@ class RoundProgress:
         self._limiter = limiter
         self.log = log
         self.is_postponed = False
-        """Set it if the rows are not equal yet. The round is then neither a success nor a failure."""
+        """Set it if the commit needs another fetch. The round is then neither a success nor a failure."""
 
     def log_deleted(self, names: Sequence[str]) -> None:
         """Logs the rows that were just deleted. The names must not be secrets."""
