@@ -231,7 +231,7 @@ def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: Documen
         assert "revoked" not in str(world.admin("GET operator/machines"))
         dialog.get_by_role("textbox").fill("web7")
         dialog.get_by_role("textbox").press("Enter")
-        console.shows("Confirmed by dc1")
+        console.shows("Arrived in dc1")
         console.shows("proconsul keyring -rotate")
         console.submit("Done")
         expect(console.row("web7")).to_contain_text("Revoked")

@@ -70,8 +70,8 @@ def commands_commit_one_by_one() -> AbstractContextManager[object]:
     """A site shows a part of a change."""
     commit = replica.commit_batch
 
-    async def one_by_one(context: Any, commands: list[Any]) -> list[str]:
-        return [reason for command in commands for reason in await commit(context, [command])]
+    async def one_by_one(context: Any, commands: list[Any]) -> list[Any]:
+        return [refusal for command in commands for refusal in await commit(context, [command])]
 
     return mock.patch.object(replica, "commit_batch", one_by_one)
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from proconsul.domain.acl.types import ID_ACCESSOR, REDACTED
+from proconsul.domain.federation.sync import ChangesResponse, RowKind
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Method
 
@@ -18,6 +19,13 @@ OWNERS_MAX = 16
 
 def _of_tokens(tokens: Iterable[Any] | None) -> list[tuple[str, str]]:
     return [(token.accessor_id, token.secret_id) for token in tokens or () if token]
+
+
+def _of_changes(response: ChangesResponse) -> list[tuple[str, str]]:
+    """The row of a token always has its secret, so the row need not be decoded."""
+    prefix = RowKind.TOKENS.prefix
+    keys = (row.key for tree in response.shares or () for row in tree.rows or ())
+    return [(key.removeprefix(prefix), key) for key in keys if key.startswith(prefix)]
 
 
 def _of_queries(queries: Iterable[Any] | None) -> list[tuple[str, str]]:
@@ -30,6 +38,7 @@ SECRETS: dict[Method, Callable[[Any], list[tuple[str, str]]]] = {
     m.ACL_TOKEN_BATCH_READ: lambda response: _of_tokens(response.tokens),
     m.BRANCH_TOKEN_LIST: lambda response: _of_tokens(response.tokens),
     m.BRANCH_TOKENS: lambda response: _of_tokens(response.tokens),
+    m.REPLICATION_CHANGES: _of_changes,
     m.ACL_LIST: lambda response: [("legacy token", row.id) for row in response.acls or ()],
     m.PREPARED_QUERY_GET: lambda response: _of_queries(response.queries),
     m.PREPARED_QUERY_LIST: lambda response: _of_queries(response.queries),

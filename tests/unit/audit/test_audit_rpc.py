@@ -322,7 +322,8 @@ def test_every_response_with_a_field_for_secrets_is_audited() -> None:
     reads = [method for method in methods.METHODS.values() if method.is_routine]
     revealing = {method for method in reads if any(secret_fields(method.response, set()))}
     known_to_caller = {methods.ACL_GET, methods.BRANCH_ANONYMOUS_TOKEN}
-    assert revealing - known_to_caller == disclosures.SECRETS.keys()
+    with_encoded_rows = {methods.REPLICATION_CHANGES}
+    assert (revealing | with_encoded_rows) - known_to_caller == disclosures.SECRETS.keys()
     for method in disclosures.SECRETS:
         assert not method.is_cacheable
         noted = disclosures.disclosed(method, filled(method.response))

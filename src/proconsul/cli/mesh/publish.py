@@ -87,8 +87,9 @@ _FORCE = bool_flag(
     ),
     TIMEOUT_FLAG,
     arrival.WAIT_FLAG._replace(
-        usage="How long to wait until the site works. The default is 2m, and 0 does not wait. If this is"
-        " given, the exit status is 2 unless the servers of all datacenters have the change by then.",
+        usage="How long to wait until the site works. The default is 2m, and 0 waits for nothing. If you"
+        " give another duration, the exit status is 2 unless the servers of all datacenters have the"
+        " change by then.",
         default=120.0,
     ),
     _FORCE,

@@ -119,10 +119,8 @@ class AclPlanner:
 def _delete(plan: Plan, kind: ReplicatedKind, ids: list[str]) -> None:
     deletable = [row_id for row_id in ids if row_id not in _BUILT_IN]
     for some in batched(deletable, BATCH_DELETES_MAX):
-        plan.commands.append(
-            PlannedCommand(*kind.deletion(some), f"the deletion of ACL {kind.plural}")
-        )
-    plan.deleted += deletable
+        subject = f"the deletion of ACL {kind.plural}"
+        plan.commands.append(PlannedCommand(*kind.deletion(some), subject, deleted=tuple(some)))
 
 
 def _write(plan: Plan, kind: ReplicatedKind, rows: list[Any]) -> None:

@@ -129,8 +129,9 @@ class _PlanBuilder:
         entry = to_delete(key[0], stored.name if stored else key[1], 0).normalize()
         request = ConfigEntryRequest(c.DELETE, self._context.datacenter, entry)
         subject = f"{key[0]}/{entry.name}"
-        self.plan.commands.append(PlannedCommand(MessageType.CONFIG_ENTRY, request, subject))
-        self.plan.deleted.append(subject)
+        self.plan.commands.append(
+            PlannedCommand(MessageType.CONFIG_ENTRY, request, subject, deleted=(subject,))
+        )
 
     def add_entries(
         self, fitting: dict[EntryKey, c.ConfigEntry]
@@ -195,9 +196,9 @@ class _PlanBuilder:
         old, new = (_intention(trees[RowKind.INTENTIONS], key) for trees in self._difference)
         if old and not (new and (new.sides, new.raw_created_at) == (old.sides, old.raw_created_at)):
             request = ixn.IntentionRequest(op=ixn.DELETE, intention=ixn.Intention(id=old.id))
-            self.plan.commands.append(PlannedCommand(MessageType.INTENTION, request, old.summary))
-            self.plan.deleted.append(
-                f"{old.source_name} => {old.destination_name} ({old.action or 'permissions'})"
+            name = f"{old.source_name} => {old.destination_name} ({old.action or 'permissions'})"
+            self.plan.commands.append(
+                PlannedCommand(MessageType.INTENTION, request, old.summary, deleted=(name,))
             )
         if new:
             request = ixn.IntentionRequest(op=ixn.UPDATE, intention=new)

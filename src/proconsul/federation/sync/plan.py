@@ -44,6 +44,15 @@ class PlannedCommand(NamedTuple):
     request: Any
     subject: str
     """What it changes, for messages. It has no secret."""
+    deleted: tuple[str, ...] = ()
+    """The names of the rows that it deletes, for the log."""
+
+
+class RefusedCommand(NamedTuple):
+    """A command of a batch that has had no effect."""
+
+    command: PlannedCommand
+    reason: str
 
 
 class Plan:
@@ -51,8 +60,6 @@ class Plan:
 
     def __init__(self) -> None:
         self.commands: list[PlannedCommand] = []
-        self.deleted: list[str] = []
-        """The names of the rows that it deletes, for the log."""
         self.denials: list[str] = []
         """The intentions that it stores as denials, each with the reason."""
         self.warnings: list[str] = []
@@ -92,21 +99,23 @@ async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
     return True
 
 
-async def commit_batch(context: ServerContext, commands: list[PlannedCommand]) -> list[str]:
+async def commit_batch(
+    context: ServerContext, commands: list[PlannedCommand]
+) -> list[RefusedCommand]:
     """Applies the commands atomically, except for those that are malformed or that the state refuses.
 
-    Returns "subject: reason" for each of those. Raises Raft's errors and `StateError`.
+    Returns those with their reasons. Raises Raft's errors and `StateError`.
     """
     parts, included, refusals = await run_steps(_parts(context, commands), internal=True)
     if included:
         refused: dict[int, str] = await commit_parts(context, MessageType.BATCH, parts)
-        refusals += (f"{included[at].subject}: {reason}" for at, reason in refused.items())
+        refusals += (RefusedCommand(included[at], reason) for at, reason in refused.items())
     return refusals
 
 
 def _parts(
     context: ServerContext, commands: list[PlannedCommand]
-) -> Steps[tuple[list[BatchPart], list[PlannedCommand], list[str]]]:
+) -> Steps[tuple[list[BatchPart], list[PlannedCommand], list[RefusedCommand]]]:
     """Returns the parts, the commands in them, and why the others cannot be proposed."""
     groups: list[list[Raw]] = [[]]
     included = []
@@ -119,7 +128,7 @@ def _parts(
         try:
             check_command(command.type, data[1:])
         except WireError as error:
-            refusals.append(f"{command.subject}: {error}")
+            refusals.append(RefusedCommand(command, str(error)))
             continue
         if size and size + len(data) > PART_BYTES:
             groups.append([])

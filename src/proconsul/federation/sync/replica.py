@@ -233,7 +233,7 @@ class UnitReplica:
         # The state may refuse an ordinary command, or keep a part of the old row, such as a `LegacyID`. So
         # we plan again afterwards, and a batch writes any remaining difference.
         if len(plan.commands) == 1 and await commit_alone(self._context, plan.commands[0]):
-            progress.log_deleted(plan.deleted)
+            progress.log_deleted(plan.commands[0].deleted)
             plan = await self._plan()
         return plan, await self._commit_plan(plan, progress)
 
@@ -242,8 +242,10 @@ class UnitReplica:
 
     async def _commit_plan(self, plan: Plan, progress: RoundProgress) -> list[str]:
         refusals = await commit_batch(self._context, plan.commands)
-        progress.log_deleted(plan.deleted)
-        return refusals
+        refused = {name for refusal in refusals for name in refusal.command.deleted}
+        planned = (name for command in plan.commands for name in command.deleted)
+        progress.log_deleted([name for name in planned if name not in refused])
+        return [f"{command.subject}: {reason}" for command, reason in refusals]
 
     async def _note_committed(self, tag: str) -> None:
         self._committed_sequence = (await self._source.refresh()).sequence

@@ -169,9 +169,9 @@ async function commit(query) {
 /** @param {Revocation} report */
 function outcome({ Confirmed, Unconfirmed, ClosedInvitation, Exposures }) {
   return html`
-    ${notice("good", `Confirmed by ${Confirmed.join(", ") || "no datacenter"}`, ClosedInvitation && `The invitation ${ClosedInvitation} is closed.`)}
+    ${notice("good", `Arrived in ${Confirmed.join(", ") || "no datacenter"}`, ClosedInvitation && `The invitation ${ClosedInvitation} is closed.`)}
     ${Object.entries(Unconfirmed ?? {}).map(([name, reason]) =>
-      notice("warn", `Not confirmed by ${name}`, `The machine can connect there until the next contact: ${reason}`),
+      notice("warn", `Not yet in ${name}`, `The machine can connect there until the next contact: ${reason}`),
     )}
     <p>Erase the machine. If you cannot trust that, it keeps:</p>
     ${Exposures.map(({ Description, Commands }, at) => html`<div><p>${at + 1}. ${prose(Description)}</p>${Commands.map(copyable)}</div>`)}`;

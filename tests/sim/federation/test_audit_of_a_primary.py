@@ -1,4 +1,4 @@
-"""The audit log does not keep a primary that has lost its state from being restored."""
+"""The audit log of a primary: it records replicated secrets, and does not hinder a restore."""
 
 from __future__ import annotations
 
@@ -26,3 +26,14 @@ def test_an_empty_primary_records_its_bootstrap_and_its_restore(federation: Fede
     assert federation.until(lambda: s1.get("/v1/kv/kept?raw")) == 7
     for endpoint in ("/v1/acl/bootstrap", "/v1/snapshot"):
         assert find_events(s1.data / "audit.json", request={"endpoint": endpoint})
+
+
+@starts_from(two_datacenters)
+def test_the_primary_records_that_a_secondary_has_received_a_token(federation: Federation) -> None:
+    s1 = federation["s1"]
+    write_settings(["audit"], s1.directory, is_server=True)
+    s1.restart()
+    token = federation.until(lambda: s1.put("/v1/acl/token", {"Description": "copied"}))
+    received = {"secrets_of": [token["AccessorID"]]}
+    request = {"endpoint": "Replication.Changes"}
+    federation.until(lambda: find_events(s1.data / "audit.json", request=request, object=received))
