@@ -152,7 +152,7 @@ def _stop(server: AgentProcess, *, leaves: bool) -> None:
 
 
 def _arrival(primary: AgentProcess, directory: Path, number: int) -> list[tuple[int, str]]:
-    """Returns the status and the last line of `config apply` and of `config write`, each with `-wait`."""
+    """Returns the status and the output of `config apply` and of `config write`, each with `-wait`."""
     directory.mkdir(exist_ok=True)
     for name in ("a", "b"):
         entry = {"Kind": "service-defaults", "Name": name, "ExternalSNI": f"v{number}"}
@@ -162,7 +162,7 @@ def _arrival(primary: AgentProcess, directory: Path, number: int) -> list[tuple[
         cli(primary, OURS, "config", "write", "-wait=60s", str(directory / "a.json")),
     ]
     print(results)
-    return [(status, (out + err).strip().splitlines()[-1]) for status, out, err in results]
+    return [(status, out + err) for status, out, err in results]
 
 
 @pytest.fixture(params=["consul-1.8", "current-consul", "previous"])
