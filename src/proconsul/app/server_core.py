@@ -147,7 +147,7 @@ class ServerCore:
             for name, datacenters, fails_over in undecided(self.server.context)
             if authorizer.service_read(name)
         )
-        report = replace(report, namesakes=namesakes, services=services)
+        report = replace(report, namesakes=namesakes).with_services(services)
         return report.with_peering(peering, *remote)
 
     async def _down_services(self, token: str, authorizer: Authorizer) -> tuple[FindingRow, ...]:

@@ -168,7 +168,7 @@ def _core_subsystems(
         peering(context, peers.streams, consensus.raft),
         branch_lookups(context),
         key_value_store(context),
-        shared_keys(context, network.router.datacenters, lambda: consensus.raft.applied_index),
+        shared_keys(context, federation.sites.others, lambda: consensus.raft.applied_index),
         sessions(context),
         streaming(
             context,

@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -24,6 +26,7 @@ from proconsul.enrolment import (
 from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
 from proconsul.enrolment.redemption import Redemption
+from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
@@ -48,6 +51,7 @@ class _Endpoints:
         tls: TlsContexts | None,
         lock: asyncio.Lock,
     ) -> None:
+        self.refused = RefusedMachines(context)
         self._context = context
         self._gossip = gossip
         self._sites = sites
@@ -143,7 +147,10 @@ class _Endpoints:
         call.authorizer.require("acl:read")
         rows = self._context.store.metadata.all(invitations.INVITATIONS).value
         rows.sort(key=lambda row: row.expires_ns)
-        return inv.InvitationList(tuple(invitations.summarize(self._context, row) for row in rows))
+        summaries = (invitations.summarize(self._context, row) for row in rows)
+        return inv.InvitationList(
+            tuple(replace(row, refusal=self.refused.reason(row.id)) for row in summaries)
+        )
 
     async def revoke(self, request: inv.RevokeInvitationRequest, call: Call) -> bool:
         call.authorizer.require("acl:write")
@@ -200,7 +207,7 @@ def enrolment(
             Endpoint(
                 methods.INVITATION_REDEEM,
                 Cost.WRITE,
-                Redemption(context, sites, lock).redeem,
+                Redemption(context, sites, lock, handlers.refused).redeem,
                 partial(issuer.to_inviter, context),
                 needs_token=False,
             ),
@@ -233,4 +240,5 @@ def enrolment(
         prepare=partial(tokens.create_initial_tokens, context),
         leader_routines=routines if context.config.agent_ca.enabled else {},
         primary_routines=of_primary if context.config.agent_ca.enabled else {},
+        findings=handlers.refused.findings,
     )

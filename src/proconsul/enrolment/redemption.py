@@ -31,6 +31,7 @@ from proconsul.enrolment import (
 )
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.predecessors import check_successor
+from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -58,7 +59,10 @@ class _Approval(NamedTuple):
 class Redemption:
     """Redeems invitations. `lock` serialises enrolments, since machines may compete for a name."""
 
-    def __init__(self, context: ServerContext, sites: Sites, lock: asyncio.Lock) -> None:
+    def __init__(
+        self, context: ServerContext, sites: Sites, lock: asyncio.Lock, refused: RefusedMachines
+    ) -> None:
+        self._refused = refused
         self._context = context
         self._sites = sites
         self._lock = lock
@@ -70,6 +74,7 @@ class Redemption:
 
     async def redeem(self, request: inv.RedeemRequest, call: Call) -> Enrolment:
         """Enrols a machine. Raises `EnrolmentRefusedError`, or `DomainError` if it should try again."""
+        invitation = None
         try:
             request.applicant.validate()
             invitation = invitations.authorize(self._context, request)
@@ -84,11 +89,15 @@ class Redemption:
             async with self._lock:
                 # The writes of an abandoned enrolment may still be in flight.
                 await self._context.barrier()
-                return await self._enrol(request, site)
+                enrolment = await self._enrol(request, site)
         except EnrolmentRefusedError as error:
+            if invitation:
+                self._refused.note(invitation.id, request.applicant, str(error))
             if self._refusals.take(asyncio.get_running_loop().time()) is not None:
                 log.warning("%s", error)
             raise
+        self._refused.note_success(invitation.id, request.applicant.node)
+        return enrolment
 
     async def _consult_branch(self, branch: str, request: inv.RedeemRequest) -> Site:
         """Makes all calls to a branch before the lock is taken, so that it cannot delay other machines."""

@@ -30,7 +30,7 @@ GRPC_PORT = 8502
 STATUS_S = 8.0
 """The time limit for the probes of one datacenter."""
 STATUS_CONCURRENCY = 32
-"""How many datacenters are probed at a time. Each dials back, and a server limits its connections."""
+"""The most datacenters that are probed at a time. Each dials back, and a server limits its connections."""
 
 # With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory.
 AGENT_CA_FILE = "tls/ca.pem"

@@ -67,7 +67,7 @@ def test_spokes_are_green_and_their_faults_are_blamed_on_the_right_hop(
         ]
         federation.cut_link("dc2", "dc1")
         federation.sleep(SWITCH_S)
-        assert "relay fails (relay-unreachable): see dc1" in t1.status().output
+        assert "it also causes (relay-unreachable) in dc3" in t1.status().output
     assert {call.args for call in firewall.call_args_list if "dc1" not in call.args} == set()
 
 

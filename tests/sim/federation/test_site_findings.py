@@ -104,8 +104,8 @@ def test_a_dead_till_is_seen_at_the_hub_until_it_is_repaired(federation: Federat
         assert result.status == 1
         assert "calls from office in dc1 fail" in result.output
         assert remedy in result.output
-    assert remedy in (listed := s1.run("federation status"))
-    assert "The exit status ignores these" in listed
+    listed = s1.status()
+    assert (listed.status, listed.output.count(remedy)) == (1, 1)
     whole = s1.as_root("status")
     assert whole.status == 1
     assert re.search(r"! +Service till in dc2", whole.output)

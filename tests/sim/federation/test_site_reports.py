@@ -13,7 +13,7 @@ from tests.support.simulation.federation import Federation
 pytestmark = pytest.mark.extended
 
 LIMITS = (
-    "federation.status.collector.STATUS_CONCURRENCY",
+    "federation.status.collector.SLOTS",
     "federation.status.endpoints.STATUS_CONCURRENCY",
     "diagnostics.inventory.collector.ASKED_SPOKES_MAX",
     "cli.federation.status.TABULATED_MAX",

@@ -206,9 +206,13 @@ def list_all(parsed: Parsed) -> None:
         raise UsageError("This command takes no arguments")
     with error_prefix("Error listing invitations"):
         rows = connect(parsed).send(calls.federation.invitations()).json()
-    cells = map(_row, decode_report(rows, list[InvitationSummary]))
+    listed = decode_report(rows, list[InvitationSummary])
     head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Services", "Nodes"]
-    out_result(parsed, rows, "".join(table(head, cells)) or "There are no invitations.")
+    refusals = (
+        f"{row.id} was refused for {printable(row.refusal)}" for row in listed if row.refusal
+    )
+    paragraphs = *table(head, map(_row, listed)), *refusals
+    out_result(parsed, rows, "\n\n".join(paragraphs) or "There are no invitations.")
 
 
 def _row(row: InvitationSummary) -> list[str]:

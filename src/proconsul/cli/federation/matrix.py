@@ -30,8 +30,6 @@ from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
-_EXIT_STATUS = {"works": 0, "fails": 1, "unknown": 2, "degraded": 3}
-
 
 def show_matrix(parsed: Parsed) -> int:
     """Prints the matrix, and returns the exit status. Raises `CommandError`."""
@@ -43,7 +41,8 @@ def show_matrix(parsed: Parsed) -> int:
     out_result(
         parsed, document, "" if wants_json(parsed) else "\n\n".join(_paragraphs(parsed, report))
     )
-    return _EXIT_STATUS[report.state]
+    states = (report.state, *(cause.state for cause in report.causes))
+    return int(any(state.severity.is_fault for state in states))
 
 
 @command(ALL_FLAG, JSON_FLAG, *CLIENT_FLAGS, failed=2)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from proconsul.cli.command import out_result
 from proconsul.cli.reports import decode_report, only_argument, what_to_do
 from proconsul.client import ApiError, Client
 from proconsul.compat.releases import BASELINE_VERSION, OUTDATED
 from proconsul.config.goflags import Parsed
-from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.site_report import FindingsReport, SiteFindings
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
@@ -34,15 +33,13 @@ def show_site(parsed: Parsed, client: Client) -> int:
 
 
 def _lines(site: SiteFindings) -> Iterator[str]:
-    if site.findings:
-        yield f"{site.name}:"
-        yield from with_remedies(site.findings)
-    else:
+    if not site.findings:
         yield f"{site.name} reports no fault of its servers, machines or services."
-
-
-def with_remedies(rows: Iterable[FindingRow]) -> Iterator[str]:
-    """Yields two indented lines for each finding, and one more for each alternative of its remedy."""
-    for row in rows:
-        yield f"  {row.severity} ({printable(row.cause)}): {printable(row.reason)}"
-        yield what_to_do(row.remedy)
+        return
+    yield f"{site.name}:"
+    for row in site.findings:
+        if row.follows_from:
+            yield printable(f"  it also causes ({row.cause}): {row.reason}")
+        else:
+            yield printable(f"  {row.severity} ({row.cause}): {row.reason}")
+            yield what_to_do(row.remedy)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -19,11 +18,10 @@ from proconsul.cli.command import (
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.matrix import show_matrix
-from proconsul.cli.federation.site_findings import show_site, with_remedies
-from proconsul.cli.reports import decode_report, table, topology_lines, what_to_do
+from proconsul.cli.federation.site_findings import show_site
+from proconsul.cli.reports import decode_report, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -31,15 +29,16 @@ from proconsul.federation.status.status_report import (
     DatacenterRow,
     FederationStatus,
     GatewayRow,
-    NamesakeRow,
     ReplicationRow,
 )
-from proconsul.federation.status.summary import conflicts_finding, findings_of, namesake_finding
+from proconsul.federation.status.summary import findings_of, probed_findings
 from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
 from proconsul.util.command_errors import error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
 
+ALIKE_MAX = 3
+"""More findings with one cause are folded into a line that names their places."""
 _DASH = "-"
 
 
@@ -52,27 +51,27 @@ _DASH = "-"
     failed=2,
 )
 def show(parsed: Parsed) -> int:
-    """Shows every datacenter as seen from the agent's server: reachable, or which hop
-    fails, why, what to do about it, and which services are affected.
-    The exit status is 0 if all are reachable in both directions, their servers advance,
-    replicate and agree on the primary, and the clocks, certificates and tokens of all
-    listed machines are right, and all cluster peerings work. It is 1 otherwise, and 2 if
-    the agent did not answer. An often-offline datacenter that is away is no fault.
-    Services without a healthy instance are listed, but do not change the exit status.
+    """Shows every datacenter as seen from the agent's server, and each fault once: why it
+    is one, what follows from it, what to do, and which services are affected.
+    It checks that all are reachable in both directions, that their servers advance,
+    replicate and agree on the primary, that the clocks, certificates and tokens of all
+    listed machines are right, and that cluster peerings and called services work.
 
     $ proconsul federation status
     $ proconsul federation status -format json
 
-    With the name of a site, it shows that site's own findings with their remedies, and
-    exits with 1 for a fault. That includes a called service without a healthy instance.
+    With the name of a site, it shows that site's findings with their remedies:
 
     $ proconsul federation status dc1
 
     With -matrix, it shows the servers, gateways and replication of all datacenters, and the
-    round-trip time or the failing hop of each link. The exit status is then 0 if all
-    works, 1 if something fails, 2 if that is not known, and 3 if it is degraded.
+    round-trip time or the failing hop of each link:
 
     $ proconsul federation status -matrix
+
+    As for "proconsul status", the exit status is 1 if a finding is critical or something
+    could not be checked, 2 if there is no report, and otherwise 0. Warnings do not count,
+    nor does an often-offline datacenter that is away.
     """
     if parsed["matrix"]:
         return show_matrix(parsed)
@@ -103,18 +102,30 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
 
 
 def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str]:
-    """Yields the lines of the report in its readable form. Of many datacenters, each fault is shown once."""
+    """Yields the lines of the report in its readable form. A healthy one has no details by default."""
     yield from _own_server(report)
+    if shows_all or not report.healthy:
+        yield from _internals(report)
     yield ""
-    yield from _datacenters(report, shows_all=shows_all)
+    ranked = root_causes_first(findings_of(report))
+    rows = report.datacenters
+    if len(rows) > TABULATED_MAX and not shows_all:
+        yield from headline(status_groups(report, ranked))
+        yield ""
+        rows = notable_rows(report, ranked)
+    head = ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"]
+    yield columnize(
+        [head, *(_summary(row, row.datacenter in report.outbound_only) for row in rows)]
+    )
+    of_peers = set(report.peering.findings() if report.peering else ())
+    others = [row for row in ranked if (row.root or row.finding) not in of_peers]
+    yield from _findings(report, others, shows_all=shows_all)
+    troubled = {finding.datacenter for finding, root in ranked if root is None}
+    for row in rows:
+        if shows_all or (row.datacenter in troubled and _has_failed_member(row)):
+            yield from _members(row)
     if report.peering:
         yield from _peers(report.peering)
-    yield from map(_namesake, report.namesakes)
-    if report.services:
-        shown = report.services if shows_all else report.services[:TABULATED_MAX]
-        yield f"\nServices without a healthy instance ({len(shown)} of {len(report.services)}):"
-        yield from with_remedies(shown)
-        yield "The exit status ignores these. That of `proconsul federation status SITE` does not."
 
 
 def _own_server(report: FederationStatus) -> Iterator[str]:
@@ -122,74 +133,73 @@ def _own_server(report: FederationStatus) -> Iterator[str]:
     role = "branch" if report.datacenter in report.branches else role
     leader = "leader" if report.leader else "follower"
     yield f"Seen from {report.node} in {report.datacenter} ({role}, {leader})"
-    yield f"Route: {report.route}"
-    yield from (
-        f"Raft: {row.lineage.describe()}" for row in report.datacenters if row.local and row.lineage
-    )
     yield from topology_lines(report.relays, report.spokes, report.branches)
     if promotion := report.promotion:
         yield from _promotion(promotion)
-    is_cut = any(
-        row.primary and row.cause not in {"", routes.ACL.code} for row in report.datacenters
-    )
-    yield from _replication(report.replication, is_cut=is_cut)
     for certificate in report.certificates:
         if certificate.ends_soon:
             yield f"Certificate of {certificate.use} ends at {certificate.valid_until}"
-            if certificate.problem:
-                yield f"  {certificate.subject}: {certificate.problem.remedy}"
 
 
-def _datacenters(report: FederationStatus, *, shows_all: bool) -> Iterator[str]:
-    """Yields the table of datacenters, the table of findings, and then the details of each failure."""
-    if len(report.datacenters) > TABULATED_MAX and not shows_all:
-        groups = status_groups(report).items()
-        yield from headline({state: [row.datacenter for row in rows] for state, rows in groups})
-        yield ""
-        report = replace(report, datacenters=tuple(notable_rows(report)))
-    yield columnize(
-        [
-            ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"],
-            *(_summary(row, row.datacenter in report.outbound_only) for row in report.datacenters),
-        ]
-    )
-    ranked = root_causes_first(findings_of(report))
-    yield from _findings(ranked)
-    explained_under = _places_of_faults(report.datacenters, report.relays)
-    places = [row.finding.datacenter for row in ranked] + [
-        row.datacenter for row in report.datacenters
-    ]
-    roots = {finding.reason: root for finding, root in ranked}
-    for row in sorted(report.datacenters, key=lambda row: places.index(row.datacenter)):
-        elsewhere = {
-            fault: name for fault, name in explained_under.items() if name != row.datacenter
-        }
-        yield from () if row.offline else _details(row, elsewhere, roots)
+def _internals(report: FederationStatus) -> Iterator[str]:
+    yield f"Route: {report.route}"
+    for row in report.datacenters:
+        if row.local and row.lineage:
+            yield f"Raft: {row.lineage.describe()}"
+    if status := report.replication:
+        yield f"Replication: {_replication(status)}"
 
 
-def _findings(ranked: Sequence[RankedFinding]) -> Iterator[str]:
-    """Yields a table of all findings, with each root cause before its consequences."""
-    rows = [
-        [
-            finding.cause.code,
-            finding.severity,
-            _place(finding),
-            f"{root.cause.code} of {_place(root)}" if root else _DASH,
-        ]
-        for finding, root in ranked
-    ]
-    for text in table(["Finding", "Severity", "Where", "Follows from"], rows):
-        yield f"\n{text}"
+def _findings(
+    report: FederationStatus, ranked: Sequence[RankedFinding], *, shows_all: bool
+) -> Iterator[str]:
+    """Yields a paragraph for each root cause. Of many with one cause, only the first ones get theirs."""
+    probes = probed_findings(report, report.datacenter)
+    consequences: dict[Finding, list[Finding]] = {}
+    for finding, root in ranked:
+        consequences.setdefault(root or finding, []).extend([finding] if root else [])
+    counts = Counter[Cause]()
+    omitted: list[Finding] = []
+    for root, effects in consequences.items():
+        counts[root.cause] += 1
+        if counts[root.cause] > ALIKE_MAX and not shows_all:
+            omitted.append(root)
+            continue
+        yield f"\n{printable(_place(root) or report.datacenter)}:"
+        yield from _described(root, probes.get(root))
+        yield what_to_do(root.advice)
+        yield from _folded("it also causes", effects, shows_all=shows_all)
+    if omitted:
+        yield "\nMore of the same (-all shows each):"
+        yield from _folded("there is also", omitted, shows_all=False)
+
+
+def _described(finding: Finding, probe: Probe | None) -> Iterator[str]:
+    part = probe.part if probe else finding.cause.component
+    label = f"{part} fails" if finding.severity.is_fault else finding.severity.upper()
+    yield f"  {label} ({printable(finding.cause.code)}): {printable(finding.reason)}"
+    if probe and probe.needed_name:
+        yield f"  needed name:   {probe.needed_name}"
+        yield f"  offered names: {', '.join(probe.offered_names) or 'none'}"
+
+
+def _folded(lead: str, findings: Sequence[Finding], *, shows_all: bool) -> Iterator[str]:
+    """Yields one line for each finding, or for each cause of which there are many."""
+    by_cause: dict[Cause, list[Finding]] = {}
+    for finding in findings:
+        by_cause.setdefault(finding.cause, []).append(finding)
+    for cause, alike in by_cause.items():
+        if len(alike) > ALIKE_MAX and not shows_all:
+            yield printable(f"  {lead} ({cause.code}) in {some_names([*map(_place, alike)])}")
+        else:
+            yield from (
+                printable(f"  {lead} ({cause.code}) in {_place(row)}: {row.reason}")
+                for row in alike
+            )
 
 
 def _place(finding: Finding) -> str:
-    place = "/".join(filter(None, (finding.datacenter, finding.peer, finding.service)))
-    return f"{place} ({finding.node})" if finding.node else place
-
-
-def _namesake(row: NamesakeRow) -> str:
-    finding = namesake_finding(row)
-    return f"\nWARNING: {printable(finding.reason)}\n{what_to_do(finding.advice)}"
+    return "/".join(filter(None, (finding.datacenter, finding.peer, finding.service)))
 
 
 def _peers(report: PeeringReport) -> Iterator[str]:
@@ -223,14 +233,6 @@ def _peer_problem(problem: FindingRow) -> str:
     return f"  {label} ({problem.cause}): {printable(problem.reason)}\n{what_to_do(problem.remedy)}"
 
 
-def _places_of_faults(rows: Sequence[DatacenterRow], relays: Sequence[str]) -> dict[str, str]:
-    """Returns the datacenter under which each fault is explained: one whose calls it stops, ours first."""
-    rows = sorted(rows, key=lambda row: (not row.local, row.datacenter not in relays))
-    failures = [(failure, row) for row in rows for failure in (row, *row.problems)]
-    failures += ((gateway, row) for row in rows for gateway in row.gateways)
-    return {failure.fault: row.datacenter for failure, row in reversed(failures) if failure.fault}
-
-
 def _promotion(status: PrimaryStatus) -> Iterator[str]:
     if status.epoch:
         yield f"Primary: {status.primary} (epoch {status.epoch})"
@@ -239,33 +241,16 @@ def _promotion(status: PrimaryStatus) -> Iterator[str]:
     if handover := status.handover:
         state = f"was given up: {handover.error}" if handover.error else "is in progress"
         yield f"The promotion of {handover.target} {state}"
-    if status.conflicts:
-        finding = conflicts_finding(status.conflicts)
-        yield f"Conflicts: {finding.reason}"
-        yield f"  what to do: {finding.advice}"
 
 
-def _replication(status: ReplicationRow | None, *, is_cut: bool) -> Iterator[str]:
-    """If the primary is cut off, its row has the one remedy that helps."""
-    if status is None:
-        return
-    problems = status.problems
+def _replication(status: ReplicationRow) -> str:
     if status.running:
-        yield (
-            f"Replication: index {status.remote_index}, lag {status.lag_indexes} indexes,"
-            f" {status.lag_states} states,"
-            f" last success {status.last_success or 'never'},"
-            f" failures in a row {status.failures_in_a_row}"
+        return (
+            f"index {status.remote_index}, lag {status.lag_indexes} indexes, {status.lag_states} states,"
+            f" last success {status.last_success or 'never'}, failures in a row {status.failures_in_a_row}"
         )
-    elif problems is None:
-        yield "Replication: runs on the leader of this datacenter, which does not report on it"
-    else:
-        yield f"Replication: runs on the leader of this datacenter{'' if problems else ', and works'}"
-    for problem, kinds in status.kinds_by_problem().items():
-        yield f"  NOT IN SYNC with the primary: {', '.join(kinds)}"
-        yield f"    {problem.reason}"
-        if not is_cut:
-            yield f"    what to do: {problem.remedy}"
+    unreported = ", which does not report on it" if status.problems is None else ""
+    return f"runs on the leader of this datacenter{unreported}"
 
 
 def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
@@ -299,33 +284,13 @@ def _gateways(gateways: Sequence[GatewayRow]) -> str:
     return f"{sum(gateway.reachable for gateway in gateways)} of {len(gateways)} work"
 
 
-def _details(
-    row: DatacenterRow, elsewhere: dict[str, str], roots: dict[str, Finding | None]
-) -> Iterator[str]:
-    """Yields the failures of one datacenter.
+def _has_failed_member(row: DatacenterRow) -> bool:
+    members = (*row.servers, *row.gateways)
+    return bool(row.unusable_gateways) or not all(member.reachable for member in members)
 
-    `elsewhere` has the faults that are explained under another datacenter, with its name.
-    `roots` maps the reason of each finding to the finding that it follows from. Root causes are first.
-    """
-    order = list(roots)
-    reasons = {problem.reason for problem in row.problems}
-    findings = [finding for finding in row.findings if finding.reason not in reasons]
-    failures = [row, *row.problems, *findings, *row.warnings]
-    failures.sort(key=lambda failure: order.index(failure.reason) if failure.reason in order else 0)
-    lines: list[str] = []
-    for failure in failures:
-        if failure in row.warnings:
-            lines.append(f"  WARNING ({failure.cause}): {printable(failure.reason)}")
-            lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
-        elif other := elsewhere.get(failure.fault):
-            lines.append(f"  {failure.part} fails ({failure.cause}): see {other}")
-        elif roots.get(failure.reason) and failure.finding().cause is replication.FAILS:
-            # Only the remedy of the root cause helps.
-            lines.append(f"  {failure.part} fails ({failure.cause}): {failure.reason}")
-        else:
-            lines += _failure(failure, "  ")
-    # A fault that cuts the whole datacenter off is not repeated for each server and gateway.
-    explained = {*elsewhere, *(fault for fault in row.cut_by if not row.local)}
+
+def _members(row: DatacenterRow) -> Iterator[str]:
+    """Yields what the probes of a datacenter's gateways and servers have measured."""
     cells = [
         [
             f"  gateway {gateway.address}",
@@ -336,30 +301,17 @@ def _details(
         ]
         for gateway in row.gateways
     ]
-    lines += [columnize(cells)] if cells else []
-    shown_reasons = {failure.reason for failure in failures}
+    lines = [columnize(cells)] if cells else []
     for server in row.servers:
-        if server.reachable and server.status == "alive":
-            continue
         state = "answers" if server.reachable else f"{server.hop} failed"
         place = f" at {server.address}" if server.address else ""
         lines.append(f"  server {server.node}{place}: {server.status}, {state}")
-        if server.reason not in shown_reasons and server.fault not in explained:
-            lines += _failure(server, "    ")
     for gateway in row.gateways:
-        if (
-            not gateway.reachable
-            and gateway.fault not in explained
-            and (gateway.source == "catalog" or not row.detour)  # the others are behind that link
-            and not any(gateway.reason in text for text in shown_reasons)
-        ):
-            shown_reasons.add(gateway.reason)
-            lines.append(f"  gateway {gateway.address}:")
-            lines += _failure(gateway, "    ")
+        if gateway.reason not in ("", row.reason):
+            lines.append(f"  gateway {gateway.address}: {printable(gateway.reason)}")
     lines += (f"  gateway {g.address} is not used: {g.reason}" for g in row.unusable_gateways)
     if lines:
-        yield ""
-        yield f"{row.datacenter}:"
+        yield f"\nProbes of {row.datacenter}:"
         yield from lines
 
 
@@ -367,20 +319,6 @@ def _gateway_state(gateway: GatewayRow) -> str:
     if not gateway.reachable:
         return f"{gateway.hop} failed"
     return "works" if gateway.used else "answers, but is not used"
-
-
-def _failure(row: Probe, indent: str) -> Iterator[str]:
-    if row.reachable:
-        return
-    yield f"{indent}{row.part} fails ({row.cause}): {row.reason}"
-    if row.needed_name:
-        yield f"{indent}needed name:   {row.needed_name}"
-        yield f"{indent}offered names: {', '.join(row.offered_names) or 'none'}"
-    yield from _remedy(row, indent)
-
-
-def _remedy(row: Probe, indent: str) -> Iterator[str]:
-    yield what_to_do(row.finding().advice, indent)
 
 
 def _milliseconds(value: float | None) -> str:

@@ -134,6 +134,7 @@ class CreatedInvitation(Model):
     status: str = json_field("Status")
     services: list[str] = json_field("Services")
     replaces: str = json_field("Replaces")
+    refusal: str = json_field("Refusal")
     line: str = json_field("Line")
     warnings: list[str] = json_field("Warnings")
     new: bool = json_field("New")
@@ -484,6 +485,7 @@ class InvitationSummary(Model):
     status: str = json_field("Status")
     services: list[str] = json_field("Services")
     replaces: str = json_field("Replaces")
+    refusal: str = json_field("Refusal")
 
 
 class Lineage(Model):
@@ -822,6 +824,25 @@ class RaftProgress(Model):
     generation: int = json_field("Generation")
 
 
+class RankedRow(Model):
+    """An object of `federation.findings`."""
+
+    follows_from: str = json_field("FollowsFrom")
+    hop: str = json_field("Hop")
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    part: str = json_field("Part")
+    cause: str = json_field("Cause")
+    severity: str | None = json_field("Severity")
+    reason: str = json_field("Reason")
+    remedy: str = json_field("Remedy")
+    steps: list[models.Step] = json_field("Steps")
+    suspects: list[str] = json_field("Suspects")
+    fault: str = json_field("Fault")
+
+
 class Reference(Model):
     """An object of `federation.plan_removal` and other operations."""
 
@@ -1060,7 +1081,7 @@ class SiteFindings(Model):
     name: str = json_field("Name")
     reports: bool = json_field("Reports")
     severity: str | None = json_field("Severity")
-    findings: list[models.Finding] = json_field("Findings")
+    findings: list[models.RankedRow] = json_field("Findings")
     last_seen: str | None = json_field("LastSeen")
 
 

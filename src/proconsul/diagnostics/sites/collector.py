@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.diagnostics.sites.outages import Outage, find_outages
 from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.causes import health, routes
@@ -18,17 +19,24 @@ from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.diagnosis.site_report import (
     FindingsReport,
     FindingsRequest,
+    RankedRow,
     SiteFindings,
     SiteReport,
 )
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate, look_there
-from proconsul.federation.status.coverage import neighbours
+from proconsul.federation.status.coverage import neighbours, report_timeout_s
 from proconsul.federation.status.health.outdated import outdated_site
-from proconsul.federation.status.silence import switched_off
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
+
+ROUTE_FRESH_S = 30.0
+"""How often a silent site is probed while requests follow it."""
+ABSENCE_FRESH_S = 300.0
+"""The same for an often-offline site, whose absence is part of an ordinary day."""
+FOLLOWED_PROBES_S = 5.0
+"""How long such a request waits for probes. Prometheus gives up after 10 s."""
 
 
 class SiteCollector:
@@ -39,6 +47,7 @@ class SiteCollector:
         self._context = parts.context
         self.own = OwnSite(parts)
         self.watch = SiteWatch(parts, self.own)
+        self._routes = RouteProbes(parts)
 
     async def findings(self, request: FindingsRequest, authorizer: Authorizer) -> FindingsReport:
         """Returns the findings of the requested sites, without the names that the token may not read.
@@ -53,17 +62,27 @@ class SiteCollector:
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
         is_branch = context.is_branch  # It does not know all datacenters.
+        routes_found = await self._probe_routes(request, silent.intersection(shown), reports)
         outages = await compute(find_outages, reports, lambda n: is_branch or n in known, silent)
         outages = [outage for outage in outages if outage.site in shown]
         may_read = await self._service_reader(request.token, authorizer, outages, reports)
-        lags = {row.datacenter: [row] for row in reports.get(primary, SiteReport()).lagging}
         found: dict[str, list[Finding]] = {name: [] for name in shown}
         for name in shown:
-            if isinstance(result := results[name], NoReport):
-                found[name].append(self._absence(name, result))
+            result = results[name]
+            of_route = routes_found.get(name, [])
+            if isinstance(result, NoReport):
+                found[name] += of_route or [self._absence(name, result)]
             elif not request.only_services:
-                rows = *result.findings, *lags.get(name, ())
-                found[name] += (self._own_finding(row, name, authorizer) for row in rows)
+                found[name] += (self._own_finding(row, name, authorizer) for row in result.findings)
+                reported = {finding.cause for finding in found[name]}
+                found[name] += (
+                    f for f in of_route if f.severity.is_fault and f.cause not in reported
+                )
+        # A site that has never connected has no list, so the primary's list has what concerns it.
+        for row in reports.get(primary, SiteReport()).about_others:
+            site = row.datacenter if row.datacenter in known else primary
+            if site in found:
+                found[site].append(received(row, row.datacenter))
         for outage in outages:
             found[outage.site].append(outage.finding(may_read))
         last_seen = self._parts.recorder.last_seen
@@ -85,9 +104,25 @@ class SiteCollector:
         names = sorted({*linked, request.site} - {""})
         if request.follow:
             return await self.watch.latest(names)
-        # Only the primary knows whose shared keys lag.
+        # The primary also has findings about other sites.
         in_full = (request.site, primary) if request.site else names
         return await self.watch.read_once(names, () if request.only_services else in_full)
+
+    async def _probe_routes(
+        self, request: FindingsRequest, silent: set[str], reports: Mapping[str, SiteReport]
+    ) -> dict[str, list[Finding]]:
+        """Returns the findings about the routes to the silent sites, and to one that a command names."""
+        self._routes.forget(reports.keys() - {request.site})
+        if request.only_services:
+            return {}
+        if not request.follow:
+            names = {*silent, request.site} - {""}
+            return await self._routes.findings(
+                dict.fromkeys(names, 0.0), report_timeout_s(len(names)) + 1
+            )
+        away = self._context.membership.roles.often_offline
+        fresh_s = {name: ABSENCE_FRESH_S if name in away else ROUTE_FRESH_S for name in silent}
+        return await self._routes.findings(fresh_s, FOLLOWED_PROBES_S)
 
     def _known(self) -> set[str]:
         """Returns all datacenters, also those that are listed but have never connected."""
@@ -127,6 +162,7 @@ class SiteCollector:
         return replace(finding, remedy=tuple(steps))
 
     def _absence(self, name: str, result: NoReport) -> Finding:
+        """Returns the finding for a site without a report, if the probes have found no fault."""
         context = self._context
         if result.is_outdated:
             return outdated_site(name)
@@ -141,14 +177,15 @@ class SiteCollector:
             return routes.OFFLINE.found(
                 f"{name} is offline, which is declared to be normal", datacenter=name
             )
-        if (seen_s := self._parts.reporter.silent_since(name)) is not None:
-            nodes = [row.node for row in context.membership.current.members(name)]
-            return replace(switched_off(name, nodes, seen_s), datacenter=name)
-        remedy = investigate("run `proconsul federation status`, which finds the hop that fails")
-        return routes.SITE_SILENT.found(f"{name} does not respond", datacenter=name, remedy=remedy)
+        reason = f"{name} did not report in time, and no fault of its route is known"
+        remedy = investigate("run `proconsul federation status`, which probes its route")
+        return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=remedy)
 
 
 def _site(name: str, findings: Sequence[Finding], reports: bool, seen_s: float) -> SiteFindings:
-    rows = tuple(FindingRow.of(ranked.finding) for ranked in root_causes_first(findings))
+    rows = tuple(
+        RankedRow(**asdict(FindingRow.of(finding)), follows_from=root.cause.code if root else "")
+        for finding, root in root_causes_first(findings)
+    )
     worst = min((row.severity for row in findings), key=lambda each: each.rank, default=None)
     return SiteFindings(name, reports, worst, rows, None if reports else rfc3339(seen_s))

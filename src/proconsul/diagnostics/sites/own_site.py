@@ -21,7 +21,6 @@ from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import health, routes
-from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
@@ -103,13 +102,13 @@ class OwnSite:
         report = replace(
             await self._services,
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
-            lagging=tuple(filter(self._is_of_other_site, findings)),
+            about_others=tuple(filter(self._is_of_other_site, findings)),
             default_allow=context.config.acl.allows_by_default,
         )
         return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
 
     def _is_of_other_site(self, row: FindingRow) -> bool:
-        return row.cause == KEYS_LAG.code and row.datacenter != self._context.datacenter
+        return row.datacenter not in ("", self._context.datacenter)
 
     async def _findings(self, request: SiteReportRequest) -> tuple[FindingRow, ...]:
         """An inspection that hangs, as on a dead disk, must not leave the last report in force."""

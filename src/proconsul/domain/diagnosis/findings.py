@@ -174,7 +174,7 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
     """A label for the part that is at fault."""
     cause: str = ""
     severity: Severity | None = None
-    """None if it works, and in the probes that servers exchange."""
+    """None if it works, and in the probes of routes that servers exchange."""
     reason: str = ""
     remedy: str = ""
     """The text of `steps`, without a capital letter or a final full stop."""

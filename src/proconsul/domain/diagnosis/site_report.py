@@ -9,6 +9,7 @@ import hashlib
 from enum import StrEnum
 from typing import NamedTuple
 
+from msgspec import field
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
@@ -81,8 +82,8 @@ class SiteReport(GoStruct, frozen=True):
     """The lower-case names that take calls from the mesh. None if they are too many, or not known."""
     default_allow: bool = False
     """The default ACL policy of the site."""
-    lagging: tuple[FindingRow, ...] = ()
-    """The primary's findings about other sites whose shared keys lag. Each has at most one."""
+    about_others: tuple[FindingRow, ...] = field(default=(), name="Lagging")
+    """Its findings about other sites. Readers use only those of the primary."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
@@ -105,8 +106,8 @@ class SiteReport(GoStruct, frozen=True):
     def indexed(self) -> SiteReport:
         """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
         findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
-        lags = [row.datacenter for row in self.lagging]
-        content = ascii((findings, lags, self.down, self.paths, self.serving, self.default_allow))
+        others = sorted((row.datacenter, row.cause, row.node) for row in self.about_others)
+        content = ascii((findings, others, self.down, self.paths, self.serving, self.default_allow))
         return replace(
             self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1
         )
@@ -121,14 +122,21 @@ class FindingsRequest(QueryOptions, frozen=True):
     """True if the request will be repeated. The server then has the sites send their changes."""
 
 
+class RankedRow(FindingRow, frozen=True):
+    """A finding in a list in which each root cause comes directly before its consequences."""
+
+    follows_from: str = ""
+    """The cause of the finding that explains this one, whose remedy is the one to follow. "" for a root."""
+
+
 class SiteFindings(ReportRecord, frozen=True):
     """The findings of one site, root causes first."""
 
     name: str
     reports: bool
-    """False if the site has sent no report. Its own findings are then replaced by one that says why."""
+    """False if the site has sent no report. Its own findings are then replaced by those that say why."""
     severity: Severity | None
-    findings: tuple[FindingRow, ...]
+    findings: tuple[RankedRow, ...]
     last_seen: str | None = None
     """When a site that does not report last responded, in RFC 3339."""
 
@@ -139,7 +147,7 @@ class FindingsReport(ReportRecord, frozen=True):
     datacenter: str
     sites: tuple[SiteFindings, ...]
 
-    def about_services(self) -> list[FindingRow]:
+    def about_services(self) -> list[RankedRow]:
         """Returns the findings about services without a healthy instance, the most urgent first."""
         found = [row for site in self.sites for row in site.findings if row.cause in _OF_SERVICES]
         return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)

@@ -175,6 +175,8 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
     status: str
     services: tuple[str, ...] = ()
     replaces: str = ""
+    refusal: str = ""
+    """The name of a machine that was refused with it in the last ten minutes, and the reason."""
 
 
 class CreatedInvitation(InvitationSummary, frozen=True, gc=False):

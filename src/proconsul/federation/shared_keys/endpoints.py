@@ -80,17 +80,12 @@ async def _present_version(context: ServerContext, record: SharedPrefix) -> Keys
 
 
 def shared_keys(
-    context: ServerContext, routed: Callable[[], list[str]], log_index: Callable[[], int]
+    context: ServerContext, datacenters: Callable[[], set[str]], log_index: Callable[[], int]
 ) -> Subsystem:
     """Returns the subsystem.
 
-    `routed()` returns the datacenters with a known server, and `log_index()` the last applied Raft index.
+    `datacenters()` returns the others that have joined, and `log_index()` the last applied Raft index.
     """
-
-    def datacenters() -> set[str]:
-        roles = context.membership.roles
-        listed = (state.datacenter for state in context.store.federation.all().value)
-        return {*routed(), *listed, *roles.branches} - roles.removed
 
     settle = partial(settle_records, context)
     originals = Originals(context, datacenters, log_index)

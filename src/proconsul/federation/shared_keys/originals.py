@@ -221,19 +221,27 @@ class Originals:
             for site in self._lagging(share, known):
                 prefixes.setdefault(site, []).append(go_quote(prefix))
         for site, lacked in sorted(prefixes.items()):
-            place = site if site in known else f"{site} (no such datacenter)"
+            place = site if site in known else f"{site} (no such datacenter has joined)"
             yield replication.KEYS_LAG.found(
                 f"the shared keys under {some_names(lacked)} are not known to be up to date in {place}",
                 datacenter=site if site in known else "",
             )
 
     def _lagging(self, share: _Share, known: set[str]) -> Iterator[str]:
-        """Yields the datacenters that have lacked a change for `LAG_S`, including misspelled ones."""
+        """Yields the datacenters that have lacked a change for `LAG_S`, including misspelled ones.
+
+        A site that is only invited, such as a box in the post, lacks nothing yet.
+        """
         entry = share.entry
-        is_branch = self._context.membership.roles.is_branch
+        roles = self._context.membership.roles
+        invited = {*roles.branches, *roles.topology.spokes} - roles.removed - known
         now_s = asyncio.get_running_loop().time()
-        sites = {name for name in known if share.includes(name, is_branch=is_branch(name))}
-        for site in sites.union(entry.datacenters or ()) - {WILDCARD, self._context.datacenter}:
+        sites = {name for name in known if share.includes(name, is_branch=roles.is_branch(name))}
+        for site in sites.union(entry.datacenters or ()) - {
+            WILDCARD,
+            self._context.datacenter,
+            *invited,
+        }:
             since_s = share.behind_since_s.get(site, share.began_s)
             if since_s is not None and now_s - since_s >= LAG_S:
                 yield site

@@ -8,18 +8,19 @@ there is asked to dial back. All of this passes a firewall that is open only bet
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.history import STRANGERS_MAX
 from proconsul.federation.status.blame import with_isolation
+from proconsul.federation.status.coverage import SLOT_S, SLOTS
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
-from proconsul.federation.status.health.verdict import with_lag_at_sites
+from proconsul.federation.status.health.verdict import with_warnings_at_their_sites
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
@@ -28,7 +29,7 @@ from proconsul.federation.status.status_report import DatacenterRow, FederationS
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
-from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
+from proconsul.util.defaults import STATUS_S
 
 SERVERS_MAX = 16
 """The limit for one datacenter in a report."""
@@ -81,7 +82,7 @@ class _ProbeRound:
         self._timeout_s = timeout_s
         hubs = members.keys() & {server.datacenter, *server.topology.relays}
         self._hubs_probed = {name: asyncio.Event() for name in sorted(hubs)}
-        self._slots = asyncio.Semaphore(STATUS_CONCURRENCY)
+        self._slots = asyncio.Semaphore(SLOTS)
         self._silent_slots = asyncio.Semaphore(SILENT_CONCURRENCY)
         self._routes: dict[str, ObservedRoute] = {}
         self._relays = RelayDiagnosis(server.datacenter, self._routes)
@@ -94,8 +95,9 @@ class _ProbeRound:
         joined = with_isolation(
             list(self._relays.with_return_routes(rows)), self._server.datacenter
         )
-        joined = [with_likely_cause(row, self._server) for row in joined]
-        joined = with_lag_at_sites(joined)
+        joined = [
+            with_likely_cause(row, self._server) for row in with_warnings_at_their_sites(joined)
+        ]
         return tuple(sorted(joined, key=lambda row: row.datacenter))
 
     def _start(self, name: str) -> DatacenterStatus:
@@ -106,10 +108,29 @@ class _ProbeRound:
         )
         return DatacenterStatus(server, prober, name, self._members[name])
 
+    @asynccontextmanager
+    async def _slot(self) -> AsyncIterator[None]:
+        """Holds one of the `SLOTS` until the block ends, but for `SLOT_S` at most."""
+        await self._slots.acquire()
+        is_held = True
+
+        def release() -> None:
+            nonlocal is_held
+            if is_held:
+                is_held = False
+                self._slots.release()
+
+        timer = asyncio.get_running_loop().call_later(SLOT_S, release)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            release()
+
     async def _row(self, name: str) -> DatacenterRow:
         server = self._server
-        slots = self._silent_slots if server.seems_off(name) else self._slots
-        async with nullcontext() if name in self._hubs_probed else slots:
+        slot = self._silent_slots if server.seems_off(name) else self._slot()
+        async with nullcontext() if name in self._hubs_probed else slot:
             part = self._home if name == server.datacenter else self._start(name)
             is_away = await part.is_away()
             if not is_away:

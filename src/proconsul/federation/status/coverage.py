@@ -15,10 +15,19 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
 
+SLOTS = 8
+"""How many datacenters a server probes together, while their probes are quick.
+
+The probes of one datacenter cost about a tenth of a CPU second at each end. If many more ran together, they
+would wait for each other until they time out, and healthy datacenters would look dead.
+"""
+SLOT_S = STATUS_S * SLOTS / STATUS_CONCURRENCY
+"""A distant or dead datacenter gives its slot to the next one after this time, and its probes continue."""
+
 
 def report_timeout_s(datacenters: int) -> float:
     """Returns the longest time that a report on this many datacenters takes."""
-    return STATUS_S * max(1, math.ceil(datacenters / STATUS_CONCURRENCY))
+    return STATUS_S + SLOT_S * max(0, math.ceil(datacenters / SLOTS) - 1)
 
 
 def neighbours(topology: Topology, here: str, primary: str, names: Collection[str]) -> set[str]:
@@ -36,14 +45,16 @@ class Coverage(Struct, frozen=True):
     towards: str = ""
     """Limits it to this datacenter, apart from our own, the primary and the relays."""
     neighbours_only: bool = False
+    sites: frozenset[str] = frozenset()
+    """Limits it in the same way to several datacenters."""
 
     def select(self, roles: Roles, here: str, primary: str, names: Collection[str]) -> set[str]:
         """Returns those of `names` that get a row. A branch may call only the primary and the relays."""
         hubs = {here, primary, *roles.topology.relays}
         if roles.is_branch(here):
             return hubs.intersection(names)
-        if self.towards:
-            return {*hubs, self.towards}.intersection(names)
+        if self.towards or self.sites:
+            return {*hubs, self.towards, *self.sites}.intersection(names)
         if not self.neighbours_only:
             return set(names)
         near = neighbours(roles.topology, here, primary, names)

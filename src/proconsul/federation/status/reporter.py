@@ -133,7 +133,7 @@ class StatusReporter:
         await load(_INSPECTION)
         return await self._inspector.inspect(is_quiet=is_quiet)
 
-    def silent_since(self, name: str) -> float | None:
+    def _silent_since(self, name: str) -> float | None:
         """Returns when a spoke that does not respond was last heard, in Unix seconds, or 0 if unknown here.
 
         It returns None if the site is unlikely to be switched off: it still calls us, or has never worked.
@@ -235,7 +235,7 @@ class StatusReporter:
             often_offline=context.membership.roles.often_offline,
             unresponsive=self._unresponsive(),
             last_seen=self._last_seen,
-            silent_since=self.silent_since,
+            silent_since=self._silent_since,
         )
 
     def _servers(self) -> Iterator[WanServer]:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
 from proconsul.domain.diagnosis.causes import routes, storage
-from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
 from proconsul.domain.federation.states import InspectRequest
@@ -52,11 +51,12 @@ class Probe(FindingRow, frozen=True):
 
     @classmethod
     def of_health(cls, finding: Finding) -> Self:
-        """Returns the row of a finding that is not about a route. Only a lag names its datacenter."""
+        """Returns the row of a finding that is not about a route."""
         return cls(
-            datacenter=finding.datacenter if finding.cause is KEYS_LAG else "",
+            datacenter=finding.datacenter,
             part=HEALTH,
             cause=finding.cause.code,
+            severity=finding.severity,
             reason=finding.reason,
             remedy=finding.advice,
             steps=finding.remedy,
@@ -79,7 +79,7 @@ class Probe(FindingRow, frozen=True):
             cause=cause,
             reason=self.reason,
             remedy=received_remedy(self.remedy, self.steps) or routes.ASK_BOTH_ENDS,
-            severity=cause.severity,
+            severity=(self.part == HEALTH and self.severity) or cause.severity,
             datacenter=datacenter,
             node=nodes.pop() if len(nodes) == 1 else "",
             fault=fault,

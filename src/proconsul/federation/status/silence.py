@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import enrolment, routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import Clause, provided
 from proconsul.domain.federation.states import exposed
@@ -26,15 +26,17 @@ SITE = "site"
 SILENCES = routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code
 
 
-def switched_off(name: str, nodes: Sequence[str], seen_s: float) -> Finding:
-    """Returns the finding. `seen_s` is the site's last response in Unix seconds, or 0 if that is unknown."""
-    state = f"has been silent since {rfc3339(seen_s)}" if seen_s else "is silent"
+def _switched_off(row: DatacenterRow, nodes: Sequence[str], seen_s: float) -> Finding:
+    """`seen_s` is the site's last response in Unix seconds, or 0 if that is unknown.
+
+    A machine that tries to join the site shows that the guess about its power and uplink may be wrong.
+    """
+    name = row.datacenter
+    reason = f"{name} has been silent since {rfc3339(seen_s)}" if seen_s else f"{name} is silent"
+    if all(warning.cause != enrolment.REFUSED.code for warning in row.warnings):
+        reason += ". Most likely it has no power, or no connection to the internet"
     machines = some_names(sorted(map(plain_name, nodes)), 3) or "its machines"
-    return routes.SITE_SILENT.found(
-        f"{name} {state}. Most likely it has no power, or no connection to the internet",
-        datacenter=name,
-        values={"machines": Clause(machines)},
-    )
+    return routes.SITE_SILENT.found(reason, datacenter=name, values={"machines": Clause(machines)})
 
 
 def with_likely_cause(row: DatacenterRow, server: Vantage) -> DatacenterRow:
@@ -53,7 +55,7 @@ def with_likely_cause(row: DatacenterRow, server: Vantage) -> DatacenterRow:
         return row
     if (seen_s := server.silent_since(name)) is None:
         return row
-    finding = switched_off(name, [gateway.node.node for gateway in gateways], seen_s)
+    finding = _switched_off(row, [gateway.node.node for gateway in gateways], seen_s)
 
     def silenced(probe: ProbeT) -> ProbeT:
         if probe.fault != row.fault:

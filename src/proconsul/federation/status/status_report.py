@@ -152,7 +152,8 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     datacenter: str
     leader: bool
     healthy: bool
-    """True if no datacenter has problems or findings, and replication, peers and certificates work."""
+    """True if no datacenter has problems or findings, and replication, peers, certificates and called
+    services work."""
     route: str
     replication: ReplicationRow | None = None
     """None in the primary."""
@@ -165,7 +166,12 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     namesakes: tuple[NamesakeRow, ...] = ()
     """These are warnings, which do not make the report unhealthy."""
     services: tuple[FindingRow, ...] = ()
-    """The services without a healthy instance. The federation is healthy despite them."""
+    """The services without a healthy instance."""
+
+    def with_services(self, rows: tuple[FindingRow, ...]) -> FederationStatus:
+        """Returns the report with these services. One whose calls fail makes it unhealthy."""
+        has_fault = any(row.severity and row.severity.is_fault for row in rows)
+        return replace(self, services=rows, healthy=self.healthy and not has_fault)
 
     def with_certificates(self, rows: tuple[CertificateRow, ...], now_s: float) -> FederationStatus:
         """Returns the report with the server's certificates. An expired one makes it unhealthy."""

@@ -33,6 +33,7 @@ def findings_of(report: FederationStatus) -> list[Finding]:
     found += map(namesake_finding, report.namesakes)
     if report.promotion and report.promotion.conflicts:
         found.append(conflicts_finding(report.promotion.conflicts))
+    found += (replace(received_finding(row), service=row.name) for row in report.services)
     return found
 
 

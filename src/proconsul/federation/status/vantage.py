@@ -85,7 +85,7 @@ class Vantage:
     last_seen: Mapping[str, float] = field(default_factory=dict)
     """When each neighbour last answered one, in Unix seconds."""
     silent_since: Callable[[str], float | None] = lambda _name: None
-    """Returns the result of `StatusReporter.silent_since`."""
+    """Returns when a site that may be switched off was last heard (Unix seconds, or 0), or else None."""
 
     @property
     def is_branch(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from proconsul.domain.diagnosis.causes import calls, edge, health, routes
+from proconsul.domain.diagnosis.causes import calls, edge, health, routes, services
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding, declared_in
 from proconsul.domain.diagnosis.ordering import root_causes_first
@@ -31,10 +31,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         yield StatusRow(subject, "works") if has_leader else StatusRow.of(subject, silence)
     report = links.probes
     if isinstance(report, FederationStatus):
-        own = (row.lineage for row in report.datacenters if row.local and row.lineage)
-        yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
-        # Peers, API gateways and this machine's own names and services have their rows.
-        shown = {health.NAMESAKES, *declared_in(vars(edge))}
+        if not report.healthy:
+            own = (row.lineage for row in report.datacenters if row.local and row.lineage)
+            yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
+        # Peers, API gateways, services and this machine's own names have their rows.
+        shown = {health.NAMESAKES, *declared_in(vars(edge)), *declared_in(vars(services))}
         findings = [
             each
             for each in findings_of(report)

@@ -83,7 +83,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         down=tuple(down),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
-        lagging=(),
+        about_others=(),
         default_allow=False,
     )
 

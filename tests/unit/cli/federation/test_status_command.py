@@ -128,7 +128,8 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
         "connection refused",
         "10.2.0.3:8443 is not used: critical check 'x'",
         "last success never, failures in a row 4",
-        "Certificate of agent TLS ends at 2026-01-02T03:04:05Z\n  CN=agent TLS: renew it",
+        "Certificate of agent TLS ends at 2026-01-02T03:04:05Z",
+        "what to do: renew it",
     ):
         assert part in text
     assert "mesh root CA" not in text, "of those that live on nothing is said"

@@ -102,7 +102,8 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
         )
 
         printed = re.sub(r"\s+", " ", " ".join(render(status)))
-        assert f"{cause.code} {severity} dc2" in printed
+        label = "fails" if severity.is_fault else severity.upper()
+        assert f"{label} ({cause.code})" in printed
         assert f"what to do: {advice}" in printed
 
         own = replace(healthy, probe_report=ProbeReport(status, {}))

@@ -122,12 +122,12 @@ def test_a_branch_blames_only_itself_and_supplies_no_command(
         (path,) * count,
         (),
         default_allow=True,
-        lagging=(finding,),
+        about_others=(finding,),
     )
     body = checked_response(methods.STATUS_FINDINGS, sr.SiteReportRequest(), encode(sent), "shop")
     report = decode(body, sr.SiteReport)
     assert not report.default_allow
-    assert not report.lagging
+    assert not report.about_others
     assert report == report.bounded(sr.BRANCH_LIMITS)
     hub = sr.SiteReport(serving=("api",))
     found = find_outages({"dc1": hub, "shop": report}, lambda _: True, ())

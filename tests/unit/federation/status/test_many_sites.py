@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import pytest
 from msgspec.structs import replace
 
-from proconsul.cli.federation.status import render
+from proconsul.cli.federation.status import ALIKE_MAX, render
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.matrix import Matrix
 from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.gateway_banner import Banner
-from proconsul.federation.status.health.verdict import with_lag_at_sites
+from proconsul.federation.status.health.verdict import with_warnings_at_their_sites
 from proconsul.federation.status.status_report import FederationStatus, WarningRow
 from proconsul.federation.status.summary import findings_of
 from proconsul.runtime.scope import TaskScope
@@ -71,19 +71,19 @@ async def test_ships_that_are_away_are_no_fault(total: int) -> None:
     assert sites.pings < 20 * total  # All pairs would take 2 * total**2.
 
 
-async def test_only_the_primary_says_who_lags_and_many_lags_are_explained_once() -> None:
+async def test_only_the_primary_says_who_lags_and_many_lags_are_folded() -> None:
     def lag(name: str) -> WarningRow:
         return WarningRow.of_health(KEYS_LAG.found(f"it lags in {name}", datacenter=name))
 
     report = await ManySites(20).status()
     liar, accused, *lagging = (row.datacenter for row in report.datacenters if not row.primary)
     claims = {HUB: tuple(map(lag, lagging)), liar: (lag(accused),)}
-    rows = with_lag_at_sites(
+    rows = with_warnings_at_their_sites(
         [replace(row, warnings=claims.get(row.datacenter, ())) for row in report.datacenters]
     )
     assert {row.datacenter for row in rows if row.warnings} == {liar, *lagging}
     shown = "".join(render(replace(report, datacenters=tuple(rows))))
-    assert shown.count("WARNING (keys-lag)") == 1
+    assert shown.count("(keys-lag)") == ALIKE_MAX + 1
 
 
 async def test_a_ship_that_is_there_shows_its_faults() -> None:

@@ -210,7 +210,7 @@ SITE_UNREPORTED = Cause(
     "site-unreported",
     Component.DATACENTER,
     Severity.UNKNOWN,
-    "A site responds, but does not report its findings.",
+    "A site does not report its findings, and no fault of its route is known.",
     investigate("replace the servers of {datacenter} with proconsul, or monitor them directly"),
 )
 RELEASE_OUTDATED = Cause(

@@ -6,7 +6,7 @@ warning while calls get around it, and critical otherwise.
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.causes import handshakes, storage
+from proconsul.domain.diagnosis.causes import enrolment, handshakes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
@@ -198,6 +198,7 @@ REMOTE_GATEWAY_UNREACHABLE = RouteCause(
     Severity.CRITICAL,
     "Our gateway works, but those of the other datacenter do not respond.",
     investigate("start them, correct their WAN address, or open the firewall"),
+    follows_from=(enrolment.REFUSED,),
     part="gateway",
 )
 NO_TUNNEL = RouteCause(
@@ -210,6 +211,7 @@ NO_TUNNEL = RouteCause(
         " start the gateways at both ends by `proconsul connect envoy` of release 0.3.0 or later,"
         " and read the logs of their Envoys and agents"
     ),
+    follows_from=(enrolment.REFUSED,),
     part="tunnel",
 )
 SITE_SILENT = RouteCause(
@@ -221,6 +223,7 @@ SITE_SILENT = RouteCause(
         "ask somebody at {datacenter} to check the power and the network of {machines}. The site"
         " then reconnects by itself"
     ),
+    follows_from=(enrolment.REFUSED,),
 )
 TUNNELS_UNSUPPORTED = RouteCause(
     "tunnels-unsupported",

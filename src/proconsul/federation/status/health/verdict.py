@@ -12,7 +12,6 @@ from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.diagnosis.causes import health, replication, routes
-from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.findings import Cause, Component
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.remedies import (
@@ -117,24 +116,21 @@ def with_findings(
     return _with_standing(row, inspections)
 
 
-def with_lag_at_sites(rows: Sequence[DatacenterRow]) -> Sequence[DatacenterRow]:
-    """Moves the primary's warnings about lagging shared keys to the rows of the sites that lag."""
+def with_warnings_at_their_sites(rows: Sequence[DatacenterRow]) -> list[DatacenterRow]:
+    """Moves each of the primary's warnings about another datacenter to the row of that datacenter.
+
+    Only the primary may report about others. It alone knows whose shared keys lag, or whose new machine it
+    refuses. The warning of any other site stays in that site's row, whichever datacenter it names.
+    """
     others = {row.datacenter for row in rows if not row.primary}
-    lags = {
-        warning.datacenter: warning
+    moved: dict[str, list[WarningRow]] = {name: [] for name in others}
+    kept: list[WarningRow] = []
+    for warning in (warning for row in rows if row.primary for warning in row.warnings):
+        moved.get(warning.datacenter, kept).append(warning)
+    return [
+        replace(row, warnings=(*kept,) if row.primary else (*row.warnings, *moved[row.datacenter]))
         for row in rows
-        if row.primary
-        for warning in row.warnings
-        if warning.cause == KEYS_LAG.code and warning.datacenter in others
-    }
-
-    def moved(row: DatacenterRow) -> DatacenterRow:
-        if lag := lags.get(row.datacenter):
-            return replace(row, warnings=(*row.warnings, lag))
-        kept = (warning for warning in row.warnings if lags.get(warning.datacenter) is not warning)
-        return replace(row, warnings=tuple(kept))
-
-    return [moved(row) for row in rows] if lags else rows
+    ]
 
 
 def _with_standing(row: DatacenterRow, inspections: Sequence[Inspection]) -> DatacenterRow:
