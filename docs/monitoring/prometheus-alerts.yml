@@ -15,17 +15,23 @@ groups:
           action: "Run `proconsul federation status {{ $labels.site }}`. It names the machine and the remedy."
 
       - alert: ConsulSiteSilent
-        expr: max by (site) (proconsul_finding{cause="site-silent"})
+        expr: >-
+          max by (site) (
+            proconsul_finding{severity="critical", cause!~"service-down|service-missing"}
+              and on (site) proconsul_site_up == 0
+            or proconsul_finding{cause="site-silent"}
+          )
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.site }} does not respond, so its health is unknown"
+          summary: "{{ $labels.site }} does not report, so its health is unknown"
           action: "Run `proconsul federation status {{ $labels.site }}`. It names the likely cause."
 
       - alert: ConsulSiteFault
         expr: >-
           max by (site, cause) (
             proconsul_finding{severity=~"critical|unknown", cause!~"service-down|service-missing|site-silent"}
+              unless (proconsul_finding{severity="critical"} and on (site) proconsul_site_up == 0)
           )
         for: 5m
         labels: {severity: critical}

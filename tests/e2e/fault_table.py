@@ -167,7 +167,7 @@ class Fault(NamedTuple):
     inject: Callable[[Site, Host], None]
     host: str
     status: tuple[str, str]
-    """What `federation status` and the console's matrix say on the server."""
+    """What `federation status` and the console's matrix say on the server, apart from dead services."""
     why: tuple[str, str]
     """What `mesh why` and the console's path test say about the call that starts there."""
     breaks: str = ""
@@ -253,7 +253,10 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
     if status != 200:
         return {str(status), body.decode().partition("(")[2].partition(")")[0]}
     report = json.loads(body)
-    if report.get("Healthy") or OK in (report.get("State"), report.get("Verdict")):
+    is_only_a_service = report.get("Services") and not any(
+        row.get("Cause") or row["Problems"] or row["Findings"] for row in report["Datacenters"]
+    )
+    if report.get("Healthy") or is_only_a_service or OK in (report.get("State"), report.get("Verdict")):
         return {OK}
     if len(causes := report.get("Causes", ())) > 1:
         return {

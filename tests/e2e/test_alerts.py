@@ -292,6 +292,7 @@ def test_each_finding_of_a_site_fires_one_alert_unless_it_is_a_note(tmp_path: Pa
         * SCRAPES
         for cause in CAUSES
     }
+    series['proconsul_site_up{site="no-tunnel"}'] = ["0"] * SCRAPES
     series['up{job="proconsul-findings"}'] = ["0"] * SCRAPES
     rules = tmp_path / "rules.yml"
     rules.write_text(re.sub(r"^ +for: .*\n", "", RULES.read_text(), flags=re.MULTILINE))
@@ -301,4 +302,5 @@ def test_each_finding_of_a_site_fires_one_alert_unless_it_is_a_note(tmp_path: Pa
     expected = [cause.id for cause in CAUSES if cause.severity is not Severity.NOTE]
     assert sorted(site for _, site in fired) == sorted(expected)
     assert {("ConsulServiceDown", "service-down"), ("ConsulSiteSilent", "site-silent")} < set(fired)
+    assert ("ConsulSiteSilent", "no-tunnel") in fired
     assert "ConsulFindingsMissing" in reported
