@@ -139,8 +139,10 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
         assert "dc2 (branch)" in server.run("federation status -matrix", token=token)
         assert "unreachable" not in server.run("machines list", token=token)
         server.run("mesh why dc:dc2 dc:dc1", token=token)
-        for path in ("federation/calls", "federation/what-if?datacenter=dc1", "certificates"):
+        for path in ("federation/calls", "certificates"):
             assert server.get(f"/v1/internal/{path}", token)["Gaps"] == []
+        gaps = server.get("/v1/internal/federation/what-if?datacenter=dc1", token)["Gaps"]
+        assert [gap["Datacenter"] for gap in gaps] == ([] if "dc1" in seen else ["dc1"])
         (rotation,) = server.get("/v1/internal/certificates", token)["Rotation"]
         assert rotation["FollowsPrimary"]
         for path in ("federation/history", "federation/services"):

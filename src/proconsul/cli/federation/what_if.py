@@ -15,8 +15,11 @@ from proconsul.util.command_errors import UsageError, error_prefix
 
 LINKS_MAX = 40
 _VERDICTS = {
-    "unaffected": (0, "Nothing would change."),
-    "degraded": (0, "All services would still be served."),
+    "unaffected": (0, "No effect on services, known calls or quorums was found."),
+    "degraded": (
+        0,
+        "Every service and every known call would still be served, with the effects above.",
+    ),
     "outage": (1, "There would be an outage."),
     "unknown": (2, "No outage was found, but not everything is known."),
 }
@@ -25,6 +28,9 @@ _VERDICTS = {
 
 @command(
     strings_flag("server", "A server that is gone, as DATACENTER/NODE. May be repeated."),
+    strings_flag(
+        "machine", "A server or client that is gone, as DATACENTER/NODE. May be repeated."
+    ),
     strings_flag("gateway", "A gateway that is gone, as DATACENTER/NODE[/ID]. May be repeated."),
     strings_flag("link", "A link that is broken, as DATACENTER/DATACENTER. May be repeated."),
     JSON_FLAG,
@@ -33,9 +39,10 @@ _VERDICTS = {
     failed=2,
 )
 def predict(parsed: Parsed) -> int:
-    """Predicts what happens if datacenters, servers, gateways or links are gone: which services
-    fail over, which have nowhere to go, and which quorums are lost. Nothing is changed. The
-    exit status is 1 if there would be an outage, 2 if that is not known, and else 0.
+    """Predicts what happens if datacenters, machines, gateways or links are gone: which services
+    fail over, which have nowhere to go, which sites are cut off, and which quorums are lost.
+    Nothing is changed. The exit status is 1 if there would be an outage, 2 if that is not
+    known, and else 0. A route between datacenters that is lost counts as an outage.
 
     $ proconsul federation what-if dc1
     $ proconsul federation what-if -server dc1/s1 -gateway dc2/g1
@@ -43,10 +50,10 @@ def predict(parsed: Parsed) -> int:
     """
     loss = {
         "datacenter": parsed.args,
-        **{kind: parsed[kind] for kind in ("server", "gateway", "link")},
+        **{kind: parsed[kind] for kind in ("server", "machine", "gateway", "link")},
     }
     if not any(loss.values()):
-        raise UsageError("Name a datacenter, or use -server, -gateway or -link")
+        raise UsageError("Name a datacenter, or use -server, -machine, -gateway or -link")
     with error_prefix("Error predicting the loss"):
         document = connect(parsed).federation.what_if(**loss).raw
         report = decode_report(document, Prediction)
@@ -74,6 +81,8 @@ def _sections(report: Prediction) -> Iterator[str]:
     if len(links) > LINKS_MAX:
         yield f"{len(links) - LINKS_MAX} more routes change. -format json lists all."
     yield from findings([*report.consequences, *report.gaps])
+    if report.verdict == "degraded" and any(row.after == 0 for row in report.services):
+        yield "`connect dial SERVICE.DATACENTER` does not fail over, so it fails where no instance is left."
     yield _VERDICTS[report.verdict][1]
 
 

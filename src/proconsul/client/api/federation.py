@@ -520,6 +520,7 @@ class FederationOperations(ApiGroup[ClientT]):
         *,
         datacenter: Sequence[str] | None = None,
         server: Sequence[str] | None = None,
+        machine: Sequence[str] | None = None,
         gateway: Sequence[str] | None = None,
         link: Sequence[str] | None = None,
     ) -> ApiCall[models.Prediction]:
@@ -532,13 +533,20 @@ class FederationOperations(ApiGroup[ClientT]):
         Args:
             datacenter: A lost datacenter
             server: A lost server, as `DC/NODE`
+            machine: A lost server or client, as `DC/NODE`
             gateway: A lost gateway, as `DC/NODE`
             link: A link that is broken in both directions, as `DC/DC`
         """
         return ApiCall(
             "GET",
             "/v1/internal/federation/what-if",
-            query={"datacenter": datacenter, "server": server, "gateway": gateway, "link": link},
+            query={
+                "datacenter": datacenter,
+                "server": server,
+                "machine": machine,
+                "gateway": gateway,
+                "link": link,
+            },
             returns="Prediction",
         )
 

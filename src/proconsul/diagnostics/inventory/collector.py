@@ -82,6 +82,7 @@ async def collect(
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         await client.check_read_permissions(name, "service", "node", "query")
+        found.tunnelled = roles.outbound_only - {name}
         topology = client.known.topology or Topology()
         if name in topology.spokes and len(topology.spokes) > ASKED_SPOKES_MAX:
             found.next_hops = dict.fromkeys(client.names, topology.relays)
@@ -143,6 +144,7 @@ async def _add_routes(
         request = DCSpecificRequest(datacenter=found.name)
         gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
         found.next_hops = gateways.next_hops or {}
+        found.tunnelled = frozenset(gateways.outbound_only or ()) - {found.name}
     if with_probes and found.next_hops:
         found.used_hops = await _used_hops(client, found.name)
 

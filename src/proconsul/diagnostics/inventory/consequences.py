@@ -54,13 +54,21 @@ def consequences(
         _consequence(datacenter, cause)
         for datacenter in inventory.reachable
         if datacenter.name not in then.loss.datacenters
-        for cause in (*_causes(inventory, datacenter, now, then), *_of_links(datacenter, links))
+        for cause in (
+            *_causes(inventory, datacenter, now, then),
+            *_of_links(datacenter, then, links),
+        )
     ]
     return [FindingRow.of(ranked.finding) for ranked in root_causes_first(found)]
 
 
-def _of_links(here: DatacenterFacts, links: Sequence[ChangedLink]) -> list[Cause]:
-    own = (row for row in links if row.source == here.name)
+def _of_links(here: DatacenterFacts, then: Situation, links: Sequence[ChangedLink]) -> list[Cause]:
+    """No relay helps if one end has lost its gateways, so `GATEWAYS_LOST` covers those links."""
+    own = (
+        row
+        for row in links
+        if row.source == here.name and then.has_gateways_between(here.name, row.to)
+    )
     return list(dict.fromkeys(losses.REROUTED if row.after else losses.CUT_OFF for row in own))
 
 

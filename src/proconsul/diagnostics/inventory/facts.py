@@ -71,6 +71,8 @@ class DatacenterFacts:
     """With relays: the datacenters that its gateways may dial for each other one, the preferred first."""
     used_hops: dict[str, tuple[str, float | None]] = field(default_factory=dict)
     """With relays: the one that they dial now, and the round-trip time in milliseconds."""
+    tunnelled: frozenset[str] = frozenset()
+    """The other datacenters that are outbound-only. Calls to them take our gateways in every mode."""
     undecided: set[str] = field(default_factory=set)
     """The services that do not fail over, because they have an instance here but no choice (ADR 53)."""
 

@@ -29,7 +29,7 @@ class ChangedLink(ReportRecord, frozen=True):
 
 
 def changed_links(inventory: Inventory, now: Situation, then: Situation) -> Iterator[ChangedLink]:
-    """Yields the changes between remaining datacenters that follow from a lost link or relay."""
+    """Yields the changes between remaining datacenters that follow from a lost link, relay or gateway."""
 
     def route(source: str, hop: str, to: str) -> LinkRoute:
         times = [_measured_ms(inventory, source, hop, to)]
@@ -42,9 +42,9 @@ def changed_links(inventory: Inventory, now: Situation, then: Situation) -> Iter
     for source in (facts.name for facts in inventory.reachable if facts.name in remaining):
         inventory.check_budget()
         for to in remaining:
-            before = now.next_hop(source, to)
-            after = then.next_hop(source, to)
-            if before and before != after:
+            before = now.link(source, to)
+            after = then.link(source, to)
+            if source != to and before and before != after:
                 later = route(source, after, to) if after else None
                 yield ChangedLink(source, to, route(source, before, to), later)
 

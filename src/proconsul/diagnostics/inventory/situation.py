@@ -23,20 +23,28 @@ from proconsul.util.steps import run_to_completion
 
 
 class Loss(NamedTuple):
-    """The parts that are gone. Servers are `dc/node`, and gateways are `dc/node` or `dc/node/id`."""
+    """The parts that are gone. Machines and servers are `dc/node`, and a gateway may add `/id`."""
 
     datacenters: frozenset[str] = frozenset()
     servers: frozenset[str] = frozenset()
     gateways: frozenset[str] = frozenset()
     links: frozenset[str] = frozenset()
     """Each is `dc/dc`, and fails in both directions."""
+    machines: frozenset[str] = frozenset()
+
+    @property
+    def places(self) -> set[str]:
+        """The datacenters that lose a part, or are lost."""
+        parts = (*self.servers, *self.machines, *self.gateways)
+        return {*self.datacenters, *(name.partition("/")[0] for name in parts)}
 
     def takes_link(self, source: str, to: str) -> bool:
         return not self.links.isdisjoint((f"{source}/{to}", f"{to}/{source}"))
 
     def takes_node(self, datacenter: str, node: str) -> bool:
         """Returns True if the whole machine is gone."""
-        return datacenter in self.datacenters or f"{datacenter}/{node}" in self.servers
+        name = f"{datacenter}/{node}"
+        return datacenter in self.datacenters or name in self.servers or name in self.machines
 
     def takes(self, datacenter: str, row: catalog.CheckServiceNode) -> bool:
         """Returns True if the instance is gone."""
@@ -131,11 +139,17 @@ class Situation:
                 return False
             if datacenter and datacenter.servers and not self.living_servers(datacenter):
                 return False
+        return origin == other or bool(self.link(origin, other))
+
+    def has_gateways_between(self, origin: str, other: str) -> bool:
+        """Returns True if both ends have the gateways that the servers of `origin` need to reach `other`."""
         # Servers without gateways of their own still dial those of the primary.
         can_leave = self.is_exposed(origin) or other == self._inventory.primary
-        return origin == other or (
-            can_leave and self.is_exposed(other) and bool(self.next_hop(origin, other))
-        )
+        return can_leave and self.is_exposed(other)
+
+    def link(self, origin: str, other: str) -> str:
+        """Returns the next hop from the servers of `origin` to `other`, or "" if no route leads there."""
+        return self.next_hop(origin, other) if self.has_gateways_between(origin, other) else ""
 
     def arrival(self, route: CallRoute, path: Sequence[DiscoveryTarget]) -> Place | None:
         """Returns the place that gets the calls of one path, or None if they fail."""
@@ -161,7 +175,12 @@ class Situation:
         if target.peer:
             return self._in_peer(route, target, target.peer)
         healthy = self._healthy(route, target)
-        if first := first_gateways(target, route.origin):
+        first = first_gateways(target, route.origin)
+        origin = self._inventory.datacenters.get(route.origin)
+        is_proxied = route.query is None or bool(route.callers)
+        if is_proxied and origin and target.datacenter in origin.tunnelled:
+            first = route.origin
+        if first:
             passed = map(self._inventory.datacenters.get, (first, target.datacenter))
             if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
                 healthy = 0

@@ -1,6 +1,15 @@
 """Predicts the effects of a loss by following every route twice: now, and without the lost parts.
 
 This is a pure function of the collected facts. It uses the compiler and the rules that configure proxies.
+
+The catalog does not show all callers: `connect dial`, `connect proxy`, DNS and peers register no upstream. So
+the verdict never rests on the absence of a known call:
+
+    after the loss                                              verdict
+    a service or a known call has nowhere to go                 outage
+    a remaining datacenter has no quorum, or no route to one    outage
+    a datacenter has no gateway, but no known route needs one   unknown
+    the facts about a datacenter are missing                    unknown
 """
 
 from __future__ import annotations
@@ -18,6 +27,7 @@ from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
+from proconsul.domain.diagnosis.causes import losses, requests
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER
@@ -81,17 +91,30 @@ def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     ]
     links = list(changed_links(inventory, now, then))
     effects = consequences(inventory, now, then, links)
-    gaps = inventory.gaps + comparison.routes.gaps
+    gaps = [*inventory.gaps, *_unasked(inventory), *comparison.routes.gaps]
     worst = {rows[0].outcome for rows in (routes, services) if rows}
     remaining = inventory.datacenters.keys() - loss.datacenters
     loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
-    if NOWHERE in worst or loses_quorum or not remaining:
+    is_cut = any(link.after is None for link in links)
+    loses_gateways = any(row.cause == losses.GATEWAYS_LOST.code for row in effects)
+    has_gaps = any(not is_absence(gap) or gap.datacenter in loss.places for gap in gaps)
+    if NOWHERE in worst or loses_quorum or is_cut or not remaining:
         verdict = "outage"
-    elif UNKNOWN in worst or not all(is_absence(gap) for gap in gaps):
+    elif UNKNOWN in worst or loses_gateways or has_gaps:
         verdict = UNKNOWN
     else:
         verdict = "degraded" if worst or quorums or effects else "unaffected"
     return Prediction(verdict, quorums, effects, services, routes, gaps, links or UNSET)
+
+
+def _unasked(inventory: Inventory) -> list[FindingRow]:
+    """Returns a gap for each datacenter that was not even asked, because ours is a branch."""
+    explained = {gap.datacenter for gap in inventory.gaps}
+    return [
+        FindingRow.of(requests.NOT_ASKED.found(datacenter=name))
+        for name, facts in inventory.datacenters.items()
+        if facts is None and name not in explained
+    ]
 
 
 def _check_names(inventory: Inventory, loss: Loss) -> None:
@@ -105,10 +128,17 @@ def _check_names(inventory: Inventory, loss: Loss) -> None:
         for row in facts.kinds.get(kind, ())
         for name in gateway_names(facts.name, row)
     }
+    machines = servers | {
+        f"{facts.name}/{row.node.node}"
+        for facts in inventory.reachable
+        for rows in facts.kinds.values()
+        for row in rows
+    }
     silent = tuple(f"{name}/" for name, facts in inventory.datacenters.items() if facts is None)
     for noun, named, known in (
         ("datacenter", loss.datacenters, set(inventory.datacenters)),
         ("server", loss.servers, servers),
+        ("machine", loss.machines, machines),
         ("gateway", loss.gateways, gateways),
         ("link", loss.links, set(map("/".join, permutations(inventory.datacenters, 2)))),
     ):

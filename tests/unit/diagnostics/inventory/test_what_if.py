@@ -14,6 +14,8 @@ from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import Neighbor
+from proconsul.domain.diagnosis.causes.routes import OFFLINE
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -269,8 +271,38 @@ def test_only_the_mode_local_gets_around_a_lost_link(
     federation: Federation, mode: str, verdict: str
 ) -> None:
     federation.facts["dc3"].next_hops = {"dc1": ("dc1", "dc2")}
+    federation.facts["dc1"].next_hops = {"dc3": ("dc3", "dc2")}
     federation.configure("proxy-defaults", "global", MeshGateway={"Mode": mode})
     assert federation.without(links="dc1/dc3").verdict == verdict
+
+
+def test_a_site_that_is_cut_off_is_an_outage_although_no_upstream_leads_there(
+    federation: Federation,
+) -> None:
+    found = federation.without(gateways="dc2/g1", machines="dc2/g2")
+    assert (found.verdict, found.routes) == ("outage", [])
+    assert federation.without(links="dc1/dc2").verdict == "outage"
+
+
+def test_the_last_gateway_of_a_lone_datacenter_may_have_callers(federation: Federation) -> None:
+    federation.inventory.datacenters = {"dc1": federation.facts["dc1"]}
+    assert federation.without(gateways="dc1/g1 dc1/g2").verdict == "unknown"
+
+
+def test_a_part_of_an_offline_site_has_unknown_effects(federation: Federation) -> None:
+    federation.inventory.datacenters["dc2"] = None
+    federation.inventory.gaps.append(FindingRow.of(OFFLINE.found(datacenter="dc2")))
+    assert federation.without(gateways="dc1/g1").verdict == "degraded"
+    assert federation.without(gateways="dc2/g1").verdict == "unknown"
+
+
+def test_calls_to_an_outbound_only_site_need_our_gateways_in_every_mode(
+    federation: Federation,
+) -> None:
+    federation.configure("proxy-defaults", "global", MeshGateway={"Mode": "remote"})
+    assert federation.routes_without(gateways="dc3/g1 dc3/g2") == []
+    federation.facts["dc3"].tunnelled = frozenset({"dc1"})
+    assert federation.routes_without(gateways="dc3/g1 dc3/g2") == [("web", "nowhere", "")]
 
 
 def imported_api(federation: Federation) -> None:

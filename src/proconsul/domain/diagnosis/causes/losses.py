@@ -52,7 +52,8 @@ GATEWAYS_LOST = Cause(
     Component.GATEWAY,
     Severity.CRITICAL,
     "No mesh gateway remains, or none that exposes the servers. Calls, lookups and writes"
-    " from other datacenters fail if they need such a gateway.",
+    " from and to other datacenters or peers fail if they need such a gateway. That includes callers"
+    " without a sidecar, such as connect dial, which cannot be listed.",
     investigate("keep the mesh gateways on machines that do not fail together"),
 )
 FEWER_GATEWAYS = Cause(

@@ -95,6 +95,14 @@ LISTING_FAILS = Cause(
     investigate("`proconsul federation status` explains connections that fail"),
     reported_as="unreachable",
 )
+NOT_ASKED = Cause(
+    "not-asked",
+    Component.DATACENTER,
+    Severity.UNKNOWN,
+    "A branch cannot see the services, servers and gateways of other datacenters.",
+    investigate("repeat this command in the primary datacenter"),
+    reported_as="incomplete",
+)
 ROUTE_UNKNOWN = Cause(
     "route-unknown",
     Component.CONFIGURATION,

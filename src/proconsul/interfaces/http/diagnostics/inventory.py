@@ -56,12 +56,12 @@ async def protocols(api: HttpApi, req: ApiRequest) -> Response:
 async def what_if(api: HttpApi, req: ApiRequest) -> Response:
     """Predicts the effects of a loss."""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
-    loss = Loss(
-        *(frozenset(req.params.get(key, ())) for key in ("datacenter", "server", "gateway", "link"))
-    )
+    kinds = "datacenter", "server", "gateway", "link", "machine"
+    loss = Loss(*(frozenset(req.params.get(kind, ())) for kind in kinds))
     if not any(loss):
         raise refused(
-            "name the loss with ?datacenter=DC, ?server=DC/NODE, ?gateway=DC/NODE or ?link=DC/DC"
+            "name the loss with ?datacenter=DC, ?server=DC/NODE, ?machine=DC/NODE, ?gateway=DC/NODE or"
+            " ?link=DC/DC"
         )
     async with api.inventories.slot():
         inventory = await _inventory(api, req, authorizer, with_servers=True)

@@ -181,6 +181,7 @@ OPERATIONS = (
         parameters=[
             QueryParameter("datacenter", list[str], "A lost datacenter"),
             QueryParameter("server", list[str], "A lost server, as `DC/NODE`"),
+            QueryParameter("machine", list[str], "A lost server or client, as `DC/NODE`"),
             QueryParameter("gateway", list[str], "A lost gateway, as `DC/NODE`"),
             QueryParameter(
                 "link", list[str], "A link that is broken in both directions, as `DC/DC`"

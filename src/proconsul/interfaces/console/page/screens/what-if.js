@@ -19,10 +19,10 @@ const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "serve
 
 /** @type {Record<string, [Tone, string, string]>} */
 const VERDICTS = {
-  outage: ["bad", "There would be an outage", "A service would have nowhere to go, or a quorum would be lost."],
-  degraded: ["warn", "Services would keep working", "The loss would still have the effects below."],
-  unknown: ["unknown", "The effect is not certain", "Some datacenters could not be examined."],
-  unaffected: ["good", "Nothing would change", "No service and no quorum depends on this."],
+  outage: ["bad", "There would be an outage", "A service, a route between sites or a quorum would be lost."],
+  degraded: ["warn", "Known calls would keep working", "The loss would still have the effects below."],
+  unknown: ["unknown", "The effect is not certain", "Some datacenters or callers could not be examined."],
+  unaffected: ["good", "No effect was found", "No service, known call or quorum depends on this."],
 };
 
 /** @type {Record<string, [Tone, string]>} */
