@@ -16,7 +16,7 @@ from proconsul.cli.command import (
 from proconsul.cli.reports import decode_report
 from proconsul.client import Client
 from proconsul.client.model import Model
-from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
@@ -29,7 +29,7 @@ _VERDICTS = {
 }
 """The exit status and the sentence for each verdict."""
 _PLACE_FLAGS = ("upstream-datacenter", "peer", "source-peer")
-_CALL_FLAGS = frozenset({*_PLACE_FLAGS, "datacenter", "method", "header", "gateway"})
+_CALL_FLAGS = frozenset({*_PLACE_FLAGS, "datacenter", "dial", "method", "header", "gateway"})
 _PLACE = re.compile(r"dc:|(server|service):(?!\d{4,5}$)")
 """Matches an argument that selects the path test. `server:8080` is an upstream with its port."""
 _ROLES = {
@@ -47,6 +47,7 @@ _ROLES = {
     string_flag("upstream-datacenter", "Follow only the sidecar's upstream for this datacenter."),
     string_flag("peer", "The destination is a service of this cluster peer."),
     string_flag("source-peer", "The source is a service of this cluster peer."),
+    bool_flag("dial", 'The source calls with "connect dial". Default: only if it has no sidecar.'),
     string_flag("method", "For a URL: the method of the request. Default: GET."),
     strings_flag(
         "header", 'For a URL: a header of the request, as "Name: value". It may be repeated.'
@@ -64,8 +65,10 @@ def explain(parsed: Parsed) -> int:
     status is 0 without a fault, 1 if calls fail, 2 if that is not known, and 3 if it
     depends on the call. The destination is written like an upstream of "services add".
     With a URL, it begins at the API gateway: its listener, certificate and route.
+    For a source without a sidecar, it follows the call of "connect dial".
 
     $ proconsul mesh why web api
+    $ proconsul mesh why admin ssh.shop7
     $ proconsul mesh why web ledger.bank.peer
     $ proconsul mesh why -datacenter dc2 -format json web api
     $ proconsul mesh why -source-peer acme web api
@@ -126,6 +129,8 @@ def _ask_about_call(parsed: Parsed) -> Callable[[Client], Model]:
     source, destination = _two_ends(parsed, "services")
     if sum(bool(parsed[flag]) for flag in _PLACE_FLAGS) > 1:
         raise UsageError("Give only one of -upstream-datacenter, -peer and -source-peer")
+    if parsed["dial"] and parsed["source-peer"]:
+        raise UsageError("-dial does not apply to the calls of a peer")
     if parsed["method"] or parsed["header"] or parsed["gateway"]:
         raise UsageError("-method, -header and -gateway need a URL instead of two services")
     return lambda client: client.mesh.why(
@@ -134,13 +139,16 @@ def _ask_about_call(parsed: Parsed) -> Callable[[Client], Model]:
         upstream_dc=parsed["upstream-datacenter"] or None,
         peer=parsed["peer"] or None,
         source_peer=parsed["source-peer"] or None,
+        dial=parsed["dial"],
     )
 
 
 def _ask_about_url(parsed: Parsed) -> Callable[[Client], Model]:
     url, *rest = parsed.args
-    if rest or any(parsed[flag] for flag in _PLACE_FLAGS):
-        raise UsageError("Give one URL, without -upstream-datacenter, -peer and -source-peer")
+    if rest or any(parsed[flag] for flag in (*_PLACE_FLAGS, "dial")):
+        raise UsageError(
+            "Give one URL, without -dial, -upstream-datacenter, -peer and -source-peer"
+        )
     return lambda client: client.mesh.why_url(
         url=url,
         method=parsed["method"] or None,

@@ -31,6 +31,7 @@ class MeshOperations(ApiGroup[ClientT]):
         upstream_dc: str | None = None,
         peer: str | None = None,
         source_peer: str | None = None,
+        dial: bool = False,
         dc: str | None = None,
     ) -> ApiCall[models.CallExplanation]:
         """Explains how a call travels, or why it fails.
@@ -43,6 +44,7 @@ class MeshOperations(ApiGroup[ClientT]):
             upstream_dc: The datacenter that the caller's upstream names
             peer: The peer that the caller's upstream names
             source_peer: The peer in which the caller runs
+            dial: The caller uses `connect dial`, even if it has a sidecar
         """
         return ApiCall(
             "GET",
@@ -53,6 +55,7 @@ class MeshOperations(ApiGroup[ClientT]):
                 "upstream-dc": upstream_dc or None,
                 "peer": peer or None,
                 "source-peer": source_peer or None,
+                "dial": dial or None,
                 "dc": dc or None,
             },
             returns="CallExplanation",

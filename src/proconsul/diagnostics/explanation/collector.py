@@ -11,11 +11,12 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
+from proconsul.diagnostics.explanation.dial import dial_caveat, dial_of
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import shake_hands
 from proconsul.diagnostics.explanation.names import resolve_names
 from proconsul.diagnostics.explanation.observed import with_observed_calls
-from proconsul.diagnostics.explanation.report import Hop, Report
+from proconsul.diagnostics.explanation.report import Hop, Report, Verdict
 from proconsul.diagnostics.overview.client import PROBE_REPORT_TIMEOUT_S
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.rpc import methods
@@ -53,7 +54,10 @@ async def explain(
             paths=(),
         )
     facts.call = call
+    facts.call = call = call._replace(dial=await collect(dial_of, facts, token, rpc))
     report = await diagnose_and_measure(facts, token, rpc)
+    if call.dial and report.verdict is Verdict.WORKS:
+        return replace(report, caveat=dial_caveat(call))
     may_be_indirect = by_any_upstream or call.destination != given.destination
     if not (may_be_indirect and report.problem and report.problem.has_cause(callers.NO_UPSTREAM)):
         return report
@@ -72,6 +76,8 @@ async def diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Repo
     if not facts.can_measure:
         return report
     report = await collect(diagnose, facts, token, rpc)
+    if facts.call.dial:  # No proxy counts these calls.
+        return report
     return await with_observed_calls(report, facts.call, token, rpc)
 
 

@@ -19,11 +19,13 @@ from proconsul.diagnostics.explanation.branches import (
     withheld_entries,
 )
 from proconsul.diagnostics.explanation.conditions import conditions
+from proconsul.diagnostics.explanation.dial import dialled_targets
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
 from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention_hop
+from proconsul.diagnostics.explanation.protocols import protocol_hops
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
@@ -59,6 +61,8 @@ class _Branch(NamedTuple):
     hops: tuple[Hop, ...]
     targets: Sequence[chains.DiscoveryTarget] = ()
     query_result: Fact | None = None
+    protocol: str = ""
+    """The protocol in which the source's sidecar calls, if it has one."""
 
 
 class _Leg(NamedTuple):
@@ -149,9 +153,16 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         # Our gateways never fail over the calls of peers.
         resolver = replace(shared, failover=None) if facts.call.source_peer else shared
         targets = [chain.targets[key] for key in failover_order(resolver)]
+        if facts.call.dial:
+            hop, targets = dialled_targets(facts, hop, targets)
+            if not targets:
+                yield _Branch((*first, hop))
+                return
         order = ", or else to ".join(map(target_name, targets[:PATHS_MAX]))
-        reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"
-        yield _Branch((*first, hop.works(reason)), targets)
+        is_pinned = facts.call.dial and facts.call.upstream_datacenter
+        reason = f"It sends {share} to {order}.{'' if is_pinned else _ranking(chain, resolver)}"
+        protocol = chain.protocol if entrance.is_sidecar else ""
+        yield _Branch((*first, hop.works(reason)), targets, protocol=protocol)
 
 
 def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryResolver) -> str:
@@ -225,7 +236,7 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     paths = []
     outcomes = set()
     is_taken = False
-    legs = [_target_hops(facts, target, branch.query_result) for target in branch.targets]
+    legs = [_target_hops(facts, target, branch) for target in branch.targets]
     has_healthy = any(
         _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
     )
@@ -251,7 +262,7 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     return worst((_all(branch.hops), outcome)), paths
 
 
-def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None) -> _Leg:
+def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) -> _Leg:
     name = target.service
     here = facts.call.datacenter
     there = target.datacenter
@@ -266,13 +277,14 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
                 measure(facts, target, connecting, ()),
                 [intention_hop(facts, name, there, (), copy=here)],
             )
-    proxies = query_result or facts.instances(
+    proxies = branch.query_result or facts.instances(
         name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
     if not healthy and _all(serving) is Verdict.FAILS and needs_intention_to_see(facts, there):
         return _Leg(connecting, serving)
+    serving += protocol_hops(facts, target, healthy, branch.protocol)
     connecting += [with_grant_hint(facts, destination), certificates_hop(facts, there)]
     connecting = measure(facts, target, connecting, healthy)
     if not any(map(is_terminating, healthy)):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import StrEnum
 from typing import Any, NamedTuple
 
 from msgspec import UNSET
@@ -30,6 +31,15 @@ from proconsul.util.quoting import escape_marks
 CATALOG_PERMISSIONS = "service:read and node:read on all names"
 
 
+class Dial(StrEnum):
+    """Whether the source calls with `connect dial` or `connect proxy`, which register no proxy."""
+
+    NO = ""
+    GIVEN = "given"
+    ASSUMED = "assumed"
+    """The source has no proxy, so it cannot enter the mesh otherwise."""
+
+
 class MeshCall(NamedTuple):
     """The call to explain. `datacenter` is that of the source."""
 
@@ -46,6 +56,7 @@ class MeshCall(NamedTuple):
     """If it is set, only upstreams with this local port count."""
     path: str = ""
     """If it is set, only HTTP requests for this path count."""
+    dial: Dial = Dial.NO
 
 
 class Fact(NamedTuple):

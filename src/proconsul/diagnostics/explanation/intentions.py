@@ -9,9 +9,9 @@ from msgspec import UNSET
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
+from proconsul.diagnostics.explanation.protocols import served_protocols
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.domain.branch_config.entries import WITHHELD
-from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
@@ -30,7 +30,6 @@ from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, fits
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import imported_name
-from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 from proconsul.util.quoting import quoted_string
@@ -178,20 +177,12 @@ def _describe(rule: IntentionPermission) -> str:
 
 def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop:
     """Permissions deny all connections to a proxy that does not see requests."""
-    request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
-    found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+    found = served_protocols(facts, service, hop.datacenter, proxies)
     if found.error:
         return found.unknown_hop(hop, f"service:read on {quoted_string(service)}")
-    central = Settings(found.response.proxy_config).text("protocol").lower()
-    protocols = {_protocol(row.service, central) for row in proxies} or {central}
+    protocols = found.response
     if protocols.issubset(HTTP_PROTOCOLS):
         return hop
     conclude = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
     reason = f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp."
     return conclude(intentions.NEEDS_HTTP.found(reason))
-
-
-def _protocol(proxy: NodeService, central: str) -> str:
-    if proxy.kind == CONNECT_PROXY:
-        return Settings(proxy.proxy.config).text("protocol").lower() or central
-    return central if proxy.kind == TERMINATING_GATEWAY else "tcp"

@@ -218,7 +218,9 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
 def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     """A sidecar shows the same certificate to its callers as to its upstreams."""
     call = facts.call
-    if call.source_peer:  # a service of ours with that name has nothing to do with the call
+    if (
+        call.source_peer or call.dial
+    ):  # our sidecars with that name have nothing to do with the call
         return
     found = facts.instances(call.source, call.datacenter, connect=True).response
     if found is None:

@@ -29,6 +29,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
         upstream_peer=target.peer or given.upstream_peer,
         source_peer=source.peer or given.source_peer,
         upstream_port="" if target.port is None else str(target.port),
+        dial=given.dial,
     )
     is_consistent = (
         given.datacenter in (facts.home, datacenter)
@@ -38,6 +39,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
         and not (call.upstream_peer and (call.upstream_datacenter or call.source_peer))
         and not (call.source_peer and call.upstream_datacenter not in ("", datacenter))
         and source.port is None
+        and not (call.dial and call.source_peer)
     )
     return call if is_consistent else None
 

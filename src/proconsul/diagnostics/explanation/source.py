@@ -1,4 +1,4 @@
-"""Finds where a call enters the mesh: at an upstream of a sidecar, or a listener of a gateway."""
+"""Finds where a call enters the mesh: at an upstream of a sidecar, a gateway, or `connect dial`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.explanation.dial import dial_hop
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import (
     InstanceRows,
@@ -44,6 +45,7 @@ class Entrance(NamedTuple):
     """The peer that the upstream names. Our config entries do not apply to such a call."""
     earlier: tuple[Hop, ...] = ()
     """The hops before `hop`, for a call from a peer."""
+    is_sidecar: bool = False
 
 
 def entrances(facts: Facts) -> list[Entrance]:
@@ -55,6 +57,13 @@ def entrances(facts: Facts) -> list[Entrance]:
         is_exported = last.hop != "peering" and earlier[-1].verdict is Verdict.WORKS
         overrides = overrides_of(catalog.Upstream(), hop.datacenter, "local")
         return [Entrance(last, overrides if is_exported else None, earlier=tuple(earlier))]
+    if facts.call.dial:
+        hop = dial_hop(facts)
+        upstream = catalog.Upstream(
+            datacenter=facts.call.upstream_datacenter, config={"protocol": "tcp"}
+        )
+        is_possible = hop.verdict is not Verdict.FAILS
+        return [Entrance(hop, overrides_of(upstream, hop.datacenter, "") if is_possible else None)]
     proxies = facts.instances(name, hop.datacenter, connect=True)
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
@@ -112,7 +121,7 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         elif not upstreams:
             lacking.append(row)
     found = [
-        entrance._replace(hop=_running(facts, entrance.hop, rows))
+        entrance._replace(hop=_running(facts, entrance.hop, rows), is_sidecar=True)
         for entrance, rows in groups.items()
     ]
     if lacking:

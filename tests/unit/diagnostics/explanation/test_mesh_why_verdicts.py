@@ -59,9 +59,8 @@ def test_the_mode_selects_the_hops(
 
 
 def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacenters) -> None:
-    assert mesh.outcome(datacenter="dc2") == "fails at source: not-registered"
     mesh.dc2.register("web")
-    assert mesh.outcome(datacenter="dc2") == "fails at source: no-sidecar"
+    assert mesh.outcome(datacenter="dc2") == "depends at source: no-sidecar"
     mesh.dc2.sidecar("web")
     assert mesh.outcome(datacenter="dc2") == "fails at source: no-upstream"
     mesh.dc2.sidecar("web", to_api(), status="critical")
@@ -277,7 +276,7 @@ def test_hidden_things_are_not_taken_for_absent(mesh: TwoDatacenters, rule: str,
 def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
     mesh.dc1.authorizer = authorizer_for(READ_ALL)
     mesh.dc2.authorizer = authorizer_for("")
-    assert mesh.outcome("nobody") == "fails at source: not-registered"
+    assert mesh.outcome("nobody") == "fails at destination: not-registered"
     assert mesh.outcome() == "unknown at destination: missing-rights"
 
 

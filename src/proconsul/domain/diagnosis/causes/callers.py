@@ -45,7 +45,8 @@ NO_UPSTREAM = Cause(
     investigate(
         "check the name. Repeat the source's `services add` with a further -upstream, or add it to"
         " proxy.upstreams of the sidecar, with a local_bind_port"
-    ),
+    )
+    + provided("you mean a call with `connect dial`", investigate("add -dial to `mesh why`")),
 )
 NO_PEER_UPSTREAM = Cause(
     "no-peer-upstream",
@@ -126,6 +127,20 @@ PROXY_TOKEN = Cause(
         "{node} to register the service and to start its Envoy"
     ),
     reported_as="proxy-token",
+)
+DIAL_REDIRECTED = Cause(
+    "dial-redirected",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "A dialled call names a datacenter, and does not follow the redirect to another one.",
+    investigate("name {datacenter}, or leave the datacenter out"),
+)
+DIAL_TO_PEER = Cause(
+    "dial-to-peer",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "The call leads to a cluster peer, which connect dial cannot call.",
+    investigate("give the caller a sidecar with this upstream, by `proconsul services add`"),
 )
 NO_QUERY = Cause(
     "no-query",

@@ -16,6 +16,13 @@ from proconsul.domain.federation.remedies import investigate, look_there, provid
 _CHECK_SECONDARY = investigate(
     "check primary_datacenter and the replication token of the secondary, and read its leader's log"
 )
+_SET_TCP = provided(
+    "the service does not speak HTTP",
+    investigate(
+        'set Protocol = "tcp" in the service-defaults of {service}, with `proconsul config write` in'
+        " the primary datacenter"
+    ),
+)
 
 HIDDEN = Cause(
     "hop-hidden",
@@ -93,6 +100,20 @@ NOT_REGISTERED = Cause(
     Severity.CRITICAL,
     "The destination is not registered where the call goes.",
     investigate("add {service}, or name its datacenter in the upstream or in a service-resolver"),
+)
+HTTP_ONLY = Cause(
+    "http-only",
+    Component.CONFIGURATION,
+    Severity.WARNING,
+    "The destination's proxy takes only HTTP, and a dialled call may carry any protocol.",
+    _SET_TCP,
+)
+PROTOCOLS_DIFFER = Cause(
+    "protocols-differ",
+    Component.CONFIGURATION,
+    Severity.WARNING,
+    "The destination has chosen TCP, but the caller's sidecar takes only HTTP for it.",
+    _SET_TCP,
 )
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",

@@ -23,13 +23,15 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     """Explains how a call travels, or why it fails."""
     await load("proconsul.diagnostics.explanation.collector")
     from proconsul.diagnostics.explanation.collector import explain
-    from proconsul.diagnostics.explanation.facts import MeshCall
+    from proconsul.diagnostics.explanation.facts import Dial, MeshCall
 
     datacenter = api.datacenter(req)
     places = [req.first(name) for name in ("upstream-dc", "peer", "source-peer")]
     call = MeshCall(req.first("source"), req.first("destination"), datacenter, *places)
     if sum(map(bool, places)) > 1:
         raise refused("give only one of ?upstream-dc=, ?peer= and ?source-peer=")
+    if req.has("dial"):
+        call = call._replace(dial=Dial.GIVEN)
     if not call.source or not call.destination:
         raise refused("name two services with ?source= and ?destination=")
     if max(map(len, call)) > NAME_CHARS_MAX:

@@ -9,6 +9,7 @@ from proconsul.interfaces.http import federation, ui
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
 from proconsul.interfaces.http.operation import (
     ABSENT,
+    PRESENCE,
     TEXT,
     ApiOperation,
     Deferred,
@@ -269,6 +270,9 @@ OPERATIONS = (
             QueryParameter("upstream-dc", str, "The datacenter that the caller's upstream names"),
             QueryParameter("peer", str, "The peer that the caller's upstream names"),
             QueryParameter("source-peer", str, "The peer in which the caller runs"),
+            QueryParameter(
+                "dial", PRESENCE, "The caller uses `connect dial`, even if it has a sidecar"
+            ),
         ],
         returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
         example_query="source=web&destination=db",

@@ -1,0 +1,96 @@
+"""Explains the calls of `connect dial`, whose source is only an identity (ADR 84). There is no I/O here.
+
+The rules are those of `mesh/builtin_proxy/routes.py`. Unlike a sidecar, the command
+
+- follows the chain for TCP, which has neither routers nor splitters,
+- stays in a datacenter that the caller has named, and never calls a peer,
+- prefers the gateways of its own datacenter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
+from proconsul.diagnostics.explanation.instances import are_pods, catalog_gateways
+from proconsul.diagnostics.explanation.report import Hop, Verdict
+from proconsul.domain.catalog.types import MeshGatewayConfig
+from proconsul.domain.diagnosis.causes import callers
+from proconsul.domain.federation.states import exposed
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+
+
+def dial_of(facts: Facts) -> Dial:
+    """Assumes `connect dial` if the source is known to have no proxy, and could call the destination so.
+
+    A proxy may only be hidden from the token, or be missing from the catalog although this agent has it.
+    Pods and calls to peers need a sidecar.
+    """
+    call = facts.call
+    has_local_sidecar = bool(facts.sidecars) and facts.home == call.datacenter
+    if call.dial or call.source_peer or call.upstream_peer or has_local_sidecar:
+        return call.dial
+    proxies = facts.instances(call.source, call.datacenter, connect=True).response
+    plain = facts.instances(call.source, call.datacenter, connect=False).response
+    if proxies is None or plain is None or proxies.nodes:
+        return Dial.NO
+    rows = plain.nodes or ()
+    if are_pods(rows) or any(row.service.kind for row in rows):
+        return Dial.NO
+    absence = facts.absent(Hop("source", call.datacenter), callers.NOT_REGISTERED.found())
+    return Dial.ASSUMED if absence.verdict is Verdict.FAILS else Dial.NO
+
+
+def dial_hop(facts: Facts) -> Hop:
+    """Evaluates the source of a dialled call."""
+    call = facts.call
+    hop = Hop("source", call.datacenter)
+    if call.upstream_peer:
+        return hop.fails(callers.DIAL_TO_PEER.found())
+    if call.dial is Dial.GIVEN:
+        return hop.works(f"{call.source} calls with connect dial, which needs no registration.")
+    plain = facts.instances(call.source, call.datacenter, connect=False).response
+    if plain and plain.nodes:
+        reason = (
+            f"{call.source} has no sidecar, so only its calls with connect dial enter the mesh."
+        )
+        return hop.depends(callers.NO_SIDECAR.found(reason))
+    return hop.works(f"{call.source} is not registered, so this is its call with connect dial.")
+
+
+def dial_caveat(call: MeshCall) -> str:
+    """Returns what the verdict `works` does not cover."""
+    caveat = f"The caller's token needs service:write on {call.source}. No proxy counts such calls."
+    if call.dial is Dial.GIVEN:
+        return caveat
+    return (
+        f"This holds only for connect dial, because {call.source} is not registered in {call.datacenter}."
+        f" If it should have a sidecar, add it, or name its datacenter with -datacenter. {caveat}"
+    )
+
+
+def dialled_targets(
+    facts: Facts, hop: Hop, targets: Sequence[DiscoveryTarget]
+) -> tuple[Hop, list[DiscoveryTarget]]:
+    """Returns the hop of the chain and the targets that the command tries. Without targets, the hop fails."""
+    named = facts.call.upstream_datacenter
+    usable = [target for target in (targets[:1] if named else targets) if not target.peer]
+    if not usable:
+        return hop.fails(callers.DIAL_TO_PEER.found()), []
+    if named and (other := usable[0].datacenter) != named:
+        reason = f"A config entry redirects {facts.call.destination} in {named} to {other}."
+        return hop.fails(callers.DIAL_REDIRECTED.found(reason, datacenter=other)), []
+    return hop, [_with_gateway_mode(facts, target) for target in usable]
+
+
+def _with_gateway_mode(facts: Facts, target: DiscoveryTarget) -> DiscoveryTarget:
+    mode = target.mesh_gateway.mode
+    if target.datacenter == facts.call.datacenter or mode in ("local", "none"):
+        return target
+    found = catalog_gateways(facts, facts.call.datacenter).response
+    healthy = [row for row in (found and found.nodes) or () if not row.is_critical]
+    if healthy if mode else exposed(healthy):
+        return replace(target, mesh_gateway=MeshGatewayConfig("local"))
+    return target

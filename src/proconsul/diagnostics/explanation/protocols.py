@@ -1,0 +1,63 @@
+"""Compares the protocol at the two ends of a call. There is no I/O here.
+
+A sidecar with an HTTP protocol refuses all other traffic, such as SSH. No handshake shows that, and nobody
+knows what the application sends. So a call `depends` wherever something suggests that it is not HTTP.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.diagnostics.explanation.facts import Fact, Facts
+from proconsul.diagnostics.explanation.instances import InstanceRows
+from proconsul.diagnostics.explanation.report import Hop
+from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
+from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.requests import ServiceConfigRequest
+from proconsul.mesh.envoy.settings import Settings
+from proconsul.rpc import methods
+
+
+def served_protocols(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Fact:
+    """Returns the set of the protocols that a service's proxies take. "" is TCP that nobody has chosen."""
+    request = ServiceConfigRequest(name=service, datacenter=datacenter)
+    found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+    if found.error:
+        return found
+    central = Settings(found.response.proxy_config).text("protocol").lower()
+    return Fact({_protocol(row.service, central) for row in proxies} or {central})
+
+
+def protocol_hops(
+    facts: Facts, target: DiscoveryTarget, proxies: InstanceRows, sent: str
+) -> Iterator[Hop]:
+    """Yields a hop if only one end is limited to HTTP.
+
+    `proxies` are the target's healthy ones, and `sent` is the protocol of the caller's sidecar, if it has one.
+    """
+    name = target.service
+    hop = Hop("protocol", target.datacenter)
+    sidecars = (row.service for row in proxies if row.service.kind == CONNECT_PROXY)
+    served = {_protocol(sidecar, "") for sidecar in sidecars}
+    if facts.call.dial and proxies:  # Other datacenters may not read the entries of a branch.
+        served = served_protocols(facts, name, target.datacenter, proxies).response or served
+    http = ", ".join(sorted(served.intersection(HTTP_PROTOCOLS)))
+    only_http = f"{name} is served as {http}, so other protocols such as SSH fail."
+    if http and facts.call.dial:
+        yield hop.depends(calls.HTTP_ONLY.found(only_http, service=name))
+    elif http and sent == "tcp":
+        yield hop.works(only_http)
+    elif "tcp" in served and sent in HTTP_PROTOCOLS:
+        reason = (
+            f"{name} is served as tcp, but the sidecar of {facts.call.source} calls it with {sent},"
+            " so other protocols such as SSH fail."
+        )
+        yield hop.depends(calls.PROTOCOLS_DIFFER.found(reason, service=name))
+
+
+def _protocol(proxy: NodeService, central: str) -> str:
+    if proxy.kind == CONNECT_PROXY:
+        return Settings(proxy.proxy.config).text("protocol").lower() or central
+    return central if proxy.kind == TERMINATING_GATEWAY else "tcp"

@@ -1,0 +1,118 @@
+"""`mesh why` follows the calls of `connect dial`, and knows which protocols the sidecars take."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.diagnostics.explanation import collector
+from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
+from proconsul.diagnostics.explanation.report import Report
+from proconsul.domain.catalog import types as catalog
+from tests.support.blocking import run_blocking
+from tests.support.endpoint_support import authorizer_for
+from tests.support.why_support import NOW, TwoDatacenters, to_api
+
+
+@pytest.fixture
+def mesh() -> TwoDatacenters:
+    """api runs in dc2. Both datacenters have a gateway, and admin is not registered."""
+    made = TwoDatacenters()
+    made.dc1.configure("proxy-defaults", "global", MeshGateway={"Mode": "remote"})
+    made.dc2.sidecar("api")
+    made.gateway(made.dc1)
+    made.gateway(made.dc2)
+    return made
+
+
+def explain(mesh: TwoDatacenters, call: MeshCall, *local_sidecars: str) -> Report:
+    """Asks an agent that has these sidecars. Only with some, it knows its datacenter."""
+    home = "dc1" if local_sidecars else ""
+    sidecars = dict.fromkeys(local_sidecars)
+    facts = Facts(call, mesh.dc1.authorizer, True, NOW, home, sidecars=sidecars)
+    return run_blocking(collector.explain(facts, "secret", mesh.rpc))
+
+
+def test_a_caller_that_is_not_registered_dials_through_its_own_gateways(
+    mesh: TwoDatacenters,
+) -> None:
+    report = mesh.why("admin", upstream="dc2")
+    assert report.verdict == "works"
+    assert "only for connect dial" in report.caveat
+    assert [hop.hop for hop in report.paths[0].hops][2:4] == ["local-gateway", "remote-gateway"]
+
+
+def test_intentions_decide_about_a_dialled_call(mesh: TwoDatacenters) -> None:
+    mesh.dc2.intend("admin", "api", "deny")
+    assert mesh.outcome("admin", upstream="dc2") == "fails at intention: denied"
+
+
+def test_a_registered_service_without_a_sidecar_can_only_dial(mesh: TwoDatacenters) -> None:
+    mesh.dc1.register("admin")
+    assert mesh.outcome("admin", upstream="dc2") == "depends at source: no-sidecar"
+
+
+def test_a_service_with_a_sidecar_needs_no_upstream_to_dial(mesh: TwoDatacenters) -> None:
+    mesh.dc1.sidecar("office")
+    assert mesh.outcome("office", upstream="dc2") == "fails at source: no-upstream"
+    report = explain(mesh, MeshCall("office", "api.dc2", "dc1", dial=Dial.GIVEN))
+    assert report.verdict == "works"
+    assert report.paths[0].target == "api in dc2"
+
+
+def test_a_sidecar_that_the_catalog_lacks_or_hides_is_not_taken_for_a_dial(
+    mesh: TwoDatacenters,
+) -> None:
+    report = explain(mesh, MeshCall("web", "api", "dc1", "dc2"), "web-proxy")
+    assert report.problem
+    assert report.problem.cause == "not-registered"
+    mesh.dc1.authorizer = authorizer_for('service "api" { policy = "read" }')
+    assert mesh.outcome(upstream="dc2") == "unknown at source: missing-rights"
+
+
+def test_a_dial_fails_over_only_if_it_names_no_datacenter(mesh: TwoDatacenters) -> None:
+    mesh.dc1.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})
+    assert mesh.outcome("admin") == "works"
+    assert mesh.outcome("admin", upstream="dc1") == "fails at destination: not-registered"
+
+
+def test_a_dial_to_a_named_datacenter_follows_no_redirect(mesh: TwoDatacenters) -> None:
+    mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
+    assert mesh.outcome("admin") == "works"
+    assert mesh.outcome("admin", upstream="dc1") == "fails at chain: dial-redirected"
+
+
+def test_a_dial_does_not_reach_a_peer(mesh: TwoDatacenters) -> None:
+    report = explain(mesh, MeshCall("admin", "api.bank.peer", "dc1", dial=Dial.GIVEN))
+    assert report.problem
+    assert (report.verdict, report.problem.cause) == ("fails", "dial-to-peer")
+
+
+def test_a_dial_ignores_routers_and_splitters(mesh: TwoDatacenters) -> None:
+    mesh.dc1.configure("proxy-defaults", "global", Config={"protocol": "http"})
+    mesh.dc1.configure("service-splitter", "api", Splits=[{"Weight": 100, "Service": "other"}])
+    assert [path.target for path in mesh.why("admin").paths] == ["api in dc1"]
+
+
+def test_without_a_mode_a_dial_takes_the_gateways_that_the_servers_take(
+    mesh: TwoDatacenters,
+) -> None:
+    mesh.dc1.configure("proxy-defaults", "global")
+    assert mesh.outcome("admin", upstream="dc2") == "unknown at network: gateways-unused"
+    meta = {catalog.META_WAN_FEDERATION: "1"}
+    mesh.dc1.register("gateway", kind=catalog.MESH_GATEWAY, meta=meta)
+    assert mesh.outcome("admin", upstream="dc2") == "works"
+
+
+def test_a_dial_to_an_http_sidecar_works_only_with_http(mesh: TwoDatacenters) -> None:
+    mesh.dc2.configure("proxy-defaults", "global", Config={"protocol": "http"})
+    assert mesh.outcome("admin", upstream="dc2") == "depends at protocol: http-only"
+    mesh.dc2.sidecar("api", protocol="tcp")
+    assert mesh.outcome("admin", upstream="dc2") == "works"
+
+
+def test_a_sidecar_that_takes_only_http_for_a_tcp_service_is_named(mesh: TwoDatacenters) -> None:
+    mesh.dc1.sidecar("web", to_api("dc2", "local"))
+    mesh.dc2.sidecar("api", protocol="tcp")
+    assert mesh.outcome() == "works"
+    mesh.dc1.configure("proxy-defaults", "global", Config={"protocol": "http"})
+    assert mesh.outcome() == "depends at protocol: protocols-differ"
