@@ -70,7 +70,7 @@ def test_status_names_the_awaited_server_and_the_command_gives_it_up(
     federation.until(s2.is_ready)
     assert "if s1 has not run since dc1 was recovered, first move" in text(s3.status())
     s1.power_on()
-    assert "WARNING (data-set-aside): the server s1" in text(federation.until(s3.status))
+    assert "NOTE (data-set-aside): the server s1" in text(federation.until(s3.status))
     federation.until(lambda: s1.get("/v1/kv/?keys&stale") == ["early"])
     federation.until(lambda: gauge(s1, "raft.set_aside") == 1)
     assert s3.agent.core.server.standing.lineage.describe() in text(s1.as_root("status"))

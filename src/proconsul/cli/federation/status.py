@@ -23,7 +23,7 @@ from proconsul.cli.federation.site_findings import show_site, with_remedies
 from proconsul.cli.reports import decode_report, table, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -315,7 +315,8 @@ def _details(
     lines: list[str] = []
     for failure in failures:
         if failure in row.warnings:
-            lines.append(f"  WARNING ({failure.cause}): {printable(failure.reason)}")
+            label = "NOTE" if failure.finding().severity is Severity.NOTE else "WARNING"
+            lines.append(f"  {label} ({failure.cause}): {printable(failure.reason)}")
             lines += () if failure.fault in elsewhere else _remedy(failure, "  ")
         elif other := elsewhere.get(failure.fault):
             lines.append(f"  {failure.part} fails ({failure.cause}): see {other}")

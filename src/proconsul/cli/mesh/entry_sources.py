@@ -9,7 +9,7 @@ import json
 
 from proconsul.cli.mesh.intention_names import source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
-from proconsul.client import Client
+from proconsul.client import Client, calls
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.federation.remedies import command_word
 from proconsul.util.command_errors import CommandError
@@ -18,15 +18,15 @@ from proconsul.util.gocase import go_lower
 _KIND = "service-intentions"
 
 
-def add(primary: Client, intention: Intention, *, may_replace: bool) -> None:
-    """Adds the source, and keeps all others. Raises `CommandError`."""
+def add(primary: Client, intention: Intention, *, may_replace: bool) -> str | None:
+    """Adds the source, and keeps all others. Returns the agent's warning, if any. Raises `CommandError`."""
     if intention.meta:
         place = "peer" if intention.source_peer else "datacenter"
         raise CommandError(f"an intention for a {place} cannot have metadata")
     entry, others = _read(primary, intention)
     if others != entry.sources and not may_replace:
         raise CommandError("it exists already: use -replace")
-    _write(primary, entry, [*others, _source(intention)])
+    return _write(primary, entry, [*others, _source(intention)])
 
 
 def remove(primary: Client, intention: Intention) -> None:
@@ -102,11 +102,16 @@ def _read(
 
 def _write(
     primary: Client, entry: ServiceIntentionsConfigEntry, sources: list[SourceIntention]
-) -> None:
+) -> str | None:
+    """Returns the agent's warning about the entry, if it has one."""
+    warning = None
     if sources:
         entry.sources = sources
-        is_done = primary.config.put(entry, cas=entry.modify_index)
+        response = primary.send(calls.config.put(entry, cas=entry.modify_index))
+        is_done = response.result()
+        warning = response.headers.get("x-proconsul-warning")
     else:
         is_done = primary.config.delete_with_cas(_KIND, entry.name, entry.modify_index)
     if not is_done:
         raise changed_meanwhile(_KIND, entry.name)
+    return warning

@@ -31,9 +31,10 @@ from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
-from proconsul.domain.mesh.source_names import ALL_BRANCHES, DATACENTER_PREFIXES, with_datacenter
+from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES, with_datacenter
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.gocase import go_lower
+from proconsul.util.printable import printable
 
 
 def _describe(intention: Intention) -> str:
@@ -86,25 +87,21 @@ def create(parsed: Parsed) -> int:
         needs_entry = intention.source_peer or intention.source_datacenter
         if parsed["replace"] and not needs_entry and _replaced(client, finder, intention):
             continue
+        warning = None
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
             if needs_entry:
-                entry_sources.add(in_primary(client), intention, may_replace=parsed["replace"])
+                warning = entry_sources.add(
+                    in_primary(client), intention, may_replace=parsed["replace"]
+                )
             else:
                 client.intention.create(body=intention)
         out(f"Created: {_describe(intention)}")
-        _warn_of_unknown(client, intention.source_datacenter)
+        if warning:
+            err(f"Warning: {printable(warning)}")
     for intention in wanted:
         if _action(intention) != "allow":
             note_spared([source_of(intention)], destination_of(intention))
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
-
-
-def _warn_of_unknown(client: Client, datacenter: str) -> None:
-    with suppress(CommandError):  # The intention exists, so the command has succeeded.
-        if datacenter not in ("", ALL_BRANCHES) and datacenter not in client.catalog.datacenters():
-            err(
-                f"Warning: No datacenter {datacenter} is known. The intention applies once it joins."
-            )
 
 
 def _from_args(parsed: Parsed) -> Intention:

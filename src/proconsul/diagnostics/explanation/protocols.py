@@ -35,7 +35,7 @@ def protocol_hops(
 ) -> Iterator[Hop]:
     """Yields a hop if only one end is limited to HTTP.
 
-    `proxies` are the target's healthy ones, and `sent` is the protocol of the caller's sidecar, if it has one.
+    `proxies` are the target's healthy ones, and `sent` is the protocol of the caller's sidecar, or "".
     """
     name = target.service
     hop = Hop("protocol", target.datacenter)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -11,6 +12,7 @@ from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -22,9 +24,11 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.domain.mesh.config_entries.service_intentions import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
-from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
 from proconsul.interfaces.http.errors import (
     HttpError,
@@ -45,6 +49,7 @@ from proconsul.util import unsupported
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+from proconsul.util.listing import some_names
 
 TRANSACTION_BYTES_MAX = 8 << 20
 """The limit for the JSON. It equals that of a command in the log."""
@@ -65,19 +70,47 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
-    """Returns a header line if the entry does not apply fully in a branch."""
-    warning = write_warning(entry, await _branches(api)) if may_need_warning(entry) else None
+    """Returns a header line if the entry names an unknown datacenter, or does not apply fully in a branch."""
+    if not (may_need_warning(entry) or _source_datacenters(entry)):
+        return b""
+    warning = _warning(entry, await _sites(api))
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
 
 
-async def _branches(api: HttpApi) -> Collection[str]:
+class _Sites(NamedTuple):
+    branches: Collection[str] = ()
+    names: Collection[str] | None = None
+    """All datacenters, including spokes that are only invited. None if this agent cannot know them."""
+
+
+async def _sites(api: HttpApi) -> _Sites:
     """Returns no names after an error, because the write that needs them has succeeded."""
-    if not api.config.agent_ca.enabled:
-        return ()
+    roles = Roles()
     try:
-        return (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles.branches
+        if api.config.agent_ca.enabled:
+            roles = (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles
+        if roles.is_branch(api.config.datacenter):
+            return _Sites(roles.branches)
+        routed = await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
     except (ProconsulError, TimeoutError):
-        return ()
+        return _Sites(roles.branches)
+    return _Sites(roles.branches, {*(routed or ()), *roles.topology.spokes, *roles.topology.relays})
+
+
+def _source_datacenters(entry: c.ConfigEntry) -> set[str]:
+    sources = entry.sources or () if isinstance(entry, ServiceIntentionsConfigEntry) else ()
+    return {go_lower(source.datacenter or "") for source in sources} - {"", ALL_BRANCHES}
+
+
+def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
+    """An unknown datacenter is no reason to refuse the entry, because it may join later."""
+    warnings = [write_warning(entry, sites.branches)]
+    if sites.names is not None and (unknown := _source_datacenters(entry).difference(sites.names)):
+        warnings.append(
+            f"No datacenter {some_names(sorted(unknown))} is known."
+            " An intention that names it has no effect until it joins."
+        )
+    return " ".join(filter(None, warnings)) or None
 
 
 async def directories(api: HttpApi, req: ApiRequest) -> Response:
@@ -95,7 +128,7 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
         request = await api.decode(_transaction, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
     is_applied = await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request)
-    warnings = await compute(_warnings, request, await _branches(api)) if is_applied else []
+    warnings = await compute(_warnings, request, await _sites(api)) if is_applied else []
     return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
 
 
@@ -130,8 +163,8 @@ def _transaction(body: bytes) -> EntryTransaction:
     return request
 
 
-def _warnings(request: EntryTransaction, branches: Collection[str]) -> list[str]:
-    found = ((row, write_warning(row.entry, branches)) for row in request.changes if row.entry)
+def _warnings(request: EntryTransaction, sites: _Sites) -> list[str]:
+    found = ((row, _warning(row.entry, sites)) for row in request.changes if row.entry)
     return [f"{row.title}: {warning}" for row, warning in found if warning]
 
 

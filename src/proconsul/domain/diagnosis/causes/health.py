@@ -256,3 +256,22 @@ PROMOTION_CONFLICTS = Cause(
     "Some rows differed from those of a new primary, and were saved.",
     investigate("review them with `proconsul federation conflicts`"),
 )
+INTENTION_DATACENTER = Cause(
+    "intention-datacenter",
+    Component.INTENTIONS,
+    Severity.WARNING,
+    "An intention names a datacenter that is neither a member nor invited, so it allows and denies"
+    " nothing.",
+    investigate("find them with `proconsul intention list`, and correct or delete them")
+    + provided("the site is planned", investigate("invite it, which ends this warning")),
+)
+SINGLE_GATEWAY = Cause(
+    "single-gateway",
+    Component.GATEWAY,
+    Severity.NOTE,
+    "A hub has three or more servers, but its spokes and branches all depend on one gateway.",
+    investigate(
+        "run a second gateway on another machine: `proconsul federation invite {datacenter} -role"
+        " gateway`. docs/how-to/changing-machines.md shows how a server gets that role"
+    ),
+)

@@ -23,6 +23,7 @@ from proconsul.domain.operator.standing import StandingReport
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
+from proconsul.federation.status.health.configuration import single_gateway, unknown_sources
 from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
@@ -94,6 +95,9 @@ class Inspector:
         exports = context.store.config_entries.get(EXPORTED_SERVICES, EXPORTS_NAME).value
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()
+        if is_leader and not is_quiet:
+            found += await unknown_sources(context, self._network.router.datacenters())
+            found += single_gateway(context, len(own.servers))
         found += standing_findings.faults(context.datacenter, own, self._standing)
         found += (*await standing_findings.warnings(context), *self._copies())
         return Inspection(

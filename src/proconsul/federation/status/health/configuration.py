@@ -1,0 +1,61 @@
+"""Finds weak points in a configuration whose calls work today. The leader reports them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from proconsul.domain.diagnosis.causes import health
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.enrolment.invitations import OPEN
+from proconsul.domain.federation.states import exposed
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.enrolment.invitations import USUAL_SERVERS, invitations_to, summarize
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.util.listing import some_names
+
+
+async def unknown_sources(context: ServerContext, routed: Collection[str]) -> list[Finding]:
+    """Returns a finding if intentions name datacenters that have neither joined nor an open invitation.
+
+    `routed` are the datacenters with a known server. Only the primary knows all others and the invitations.
+    The finding names no service, because the reader may lack the permission to see it.
+    """
+    if context.datacenter != context.config.identity.primary_datacenter:
+        return []
+    intentions = (await run_steps(context.store.intentions.all())).value.all
+    named = {row.source_datacenter for row in intentions if row.source_datacenter}
+    joined = {state.datacenter for state in context.store.federation.all().value}
+
+    def is_expected(name: str) -> bool:
+        statuses = (summarize(context, row).status for row in invitations_to(context, name))
+        return bool(context.membership.current.members(name)) or OPEN in statuses
+
+    others = named - {ALL_BRANCHES, context.datacenter, *routed, *joined}
+    if not (unknown := sorted(name for name in others if not is_expected(name))):
+        return []
+    reason = (
+        f"intentions name callers in {some_names(unknown)}, but no such datacenter is a member or"
+        " invited"
+    )
+    return [health.INTENTION_DATACENTER.found(reason, datacenter=context.datacenter)]
+
+
+def single_gateway(context: ServerContext, server_count: int) -> Iterator[Finding]:
+    """Yields a note if the primary or the only relay has redundant servers, but one machine with a gateway.
+
+    With fewer servers, the datacenter is not meant to survive the loss of a machine.
+    """
+    here = context.datacenter
+    topology = context.membership.roles.topology
+    is_hub = here == context.config.identity.primary_datacenter or topology.relays == (here,)
+    if not (is_hub and topology.spokes and server_count >= USUAL_SERVERS):
+        return
+    nodes = {row.node.node for row in exposed(context.store.catalog.mesh_gateways().value)}
+    if len(nodes) == 1:
+        (node,) = nodes
+        reason = (
+            f"{here} has {server_count} servers, but only {node} runs a gateway for them. Without that"
+            f" machine, all other sites are cut off from {here}"
+        )
+        yield health.SINGLE_GATEWAY.found(reason, datacenter=here)
