@@ -54,7 +54,8 @@ async def explain(
             paths=(),
         )
     facts.call = call
-    facts.call = call = call._replace(dial=await collect(dial_of, facts, token, rpc))
+    call = call._replace(dial=await collect(dial_of, facts, token, rpc))
+    facts.call = call
     report = await diagnose_and_measure(facts, token, rpc)
     if call.dial and report.verdict is Verdict.WORKS:
         return replace(report, caveat=dial_caveat(call))

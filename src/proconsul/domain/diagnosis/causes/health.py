@@ -262,7 +262,7 @@ INTENTION_DATACENTER = Cause(
     Severity.WARNING,
     "An intention names a datacenter that is neither a member nor invited, so it allows and denies"
     " nothing.",
-    investigate("find them with `proconsul intention list`, and correct or delete them")
+    investigate("correct or delete these intentions, which `proconsul intention list` shows")
     + provided("the site is planned", investigate("invite it, which ends this warning")),
 )
 SINGLE_GATEWAY = Cause(
