@@ -9,6 +9,7 @@ from proconsul.interfaces.http import federation, ui
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
 from proconsul.interfaces.http.operation import (
     ABSENT,
+    PRESENCE,
     TEXT,
     ApiOperation,
     Deferred,
@@ -181,6 +182,7 @@ OPERATIONS = (
         parameters=[
             QueryParameter("datacenter", list[str], "A lost datacenter"),
             QueryParameter("server", list[str], "A lost server, as `DC/NODE`"),
+            QueryParameter("machine", list[str], "A lost server or client, as `DC/NODE`"),
             QueryParameter("gateway", list[str], "A lost gateway, as `DC/NODE`"),
             QueryParameter(
                 "link", list[str], "A link that is broken in both directions, as `DC/DC`"
@@ -268,6 +270,9 @@ OPERATIONS = (
             QueryParameter("upstream-dc", str, "The datacenter that the caller's upstream names"),
             QueryParameter("peer", str, "The peer that the caller's upstream names"),
             QueryParameter("source-peer", str, "The peer in which the caller runs"),
+            QueryParameter(
+                "dial", PRESENCE, "The caller uses `connect dial`, even if it has a sidecar"
+            ),
         ],
         returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
         example_query="source=web&destination=db",
