@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from unittest import mock
 
 import pytest
 
+from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.errors import PermissionDeniedError
@@ -13,6 +15,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.net.stream import PeerInfo
+from proconsul.peering.status.reporter import REMOTE_S
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.sim.federation.layouts import only_primary, starts_from, two_datacenters
@@ -81,6 +84,22 @@ def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked
         assert not result
         assert "the peerings of dc2 were not checked" in result.output
         assert "acme" not in result.output
+
+
+@starts_from(two_datacenters)
+def test_a_site_that_trickles_its_report_does_not_hold_up_the_status(
+    federation: Federation, servers: list[Machine]
+) -> None:
+    s1, _ = servers
+    reporter = s1.agent.core.server.peering.reporter
+
+    async def trickle(*_arguments: object) -> bytes:
+        return await asyncio.sleep(60, b"\x80")  # A call that makes progress outlasts its deadline.
+
+    began = federation.now
+    with mock.patch.object(reporter, "_routes", mock.Mock(send=trickle, is_local_token=bool)):
+        s1.wait(reporter.report_of("dc2", "", EVERYTHING), unit="agent")
+    assert REMOTE_S <= federation.now - began < REMOTE_S + 1
 
 
 @starts_from(two_datacenters)

@@ -33,6 +33,7 @@ from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import HopError
+from proconsul.rpc.errors import complete_by
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
@@ -87,8 +88,8 @@ class PeeringReporter:
         failure: Exception = UnknownServerError(f" in {datacenter}")
         for server in filter(_reports, self._router.servers(datacenter)):
             try:
-                body = await self._routes.send(server.destination, method.name, request, deadline)
-                return decode_peering(decode(body, ServerReport))
+                call = self._routes.send(server.destination, method.name, request, deadline)
+                return decode_peering(decode(await complete_by(deadline, call), ServerReport))
             except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
                 failure = error
                 if not isinstance(error, HopError):
