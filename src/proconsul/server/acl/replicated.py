@@ -314,5 +314,6 @@ def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) ->
     for row in rows:
         holder = local.by_name(table, row.name).value
         if holder is not None and holder.id != row.id:
-            found.append(replace(holder, name=holder.id).hashed())
+            # No valid name has a dot, so no other row can have this one.
+            found.append(replace(holder, name=f"{holder.id}.renamed").hashed())
     return found

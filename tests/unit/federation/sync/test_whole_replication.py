@@ -33,6 +33,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.table import POLICIES
 from tests.support.replication_support import Datacenter, Pair, federated
+from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 
 pytestmark = pytest.mark.virtual_time
 
@@ -132,6 +133,20 @@ async def test_policies_that_exchange_their_names_arrive_together_with_their_tok
             await write_token(primary, policies=[t.ACLLink(first.id)])
         await pair.converged()
         assert observer.commands == [MessageType.BATCH]
+
+
+@pytest.mark.usefixtures("both_ways")
+async def test_a_policy_gives_up_its_name_although_another_one_is_named_after_its_id() -> None:
+    async with federated() as pair:
+        primary = pair.primary
+        first = await write_policy(primary, "a")
+        second = await write_policy(primary, "b")
+        await write_policy(primary, first.id)
+        await pair.converged()
+        async with disconnected(pair):
+            await write_policy(primary, "c", id=first.id)
+            await write_policy(primary, "a", id=second.id)
+        await pair.converged()
 
 
 async def test_one_change_sends_one_row_and_needs_no_guarded_command() -> None:
