@@ -93,7 +93,7 @@ def subsystems(
         ),
         _history(context, cluster, federation, peers, relay),
         peers.reporter.subsystem(),
-        branch_copies(context),
+        branch_copies(context, publisher.forget_position),
         replication(context, replicators),
         synchronisation(context, replicators, publisher),
         arrival(context, network.router, federation.sites, publisher, federation.spreader.spread),

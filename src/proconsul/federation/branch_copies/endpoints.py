@@ -19,6 +19,7 @@ from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.branch_config.entries import claim_placeholders, entry_for, intention_for
 from proconsul.domain.branch_config.readable import readable_entries, readable_intention
 from proconsul.domain.errors import AclDisabledError, PermissionDeniedError
+from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.mesh.config_entries.messages import IndexedGenericConfigEntries
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest, QueryOptions
@@ -41,10 +42,11 @@ from proconsul.util.steps import Steps, map_rows
 
 
 class BranchCopies:
-    """Serves each branch its view of the shared data."""
+    """Serves each branch its view of the shared data. It calls `on_list(branch, kind)` for each list."""
 
-    def __init__(self, context: ServerContext) -> None:
+    def __init__(self, context: ServerContext, on_list: Callable[[str, RowKind], None]) -> None:
         self._context = context
+        self._on_list = on_list
         self._store = context.store
         self._acl = context.store.acl
         self._cache = QueryCache(context.store)
@@ -64,7 +66,7 @@ class BranchCopies:
     ) -> r.ACLTokenListResponse:
         """Waits for a change of global tokens, so that local logins cost the branches nothing."""
         context = self._context
-        self._view(call)  # It refuses other callers.
+        self._on_list(self._view(call).branch, RowKind.TOKENS)  # `_view` refuses other callers.
 
         def list_all(_filter: object) -> Steps[QueryResult[BranchTokenList]]:
             return list_for_branches(self._acl, context.membership.ledger, context.unix_ns())
@@ -88,6 +90,7 @@ class BranchCopies:
     async def policy_list(
         self, request: r.ACLPolicyListRequest, call: Call
     ) -> r.ACLPolicyListResponse:
+        self._on_list(self._branch(call), RowKind.POLICIES)
         return await self._acl_rows(
             request,
             call,
@@ -108,6 +111,7 @@ class BranchCopies:
         )
 
     async def roles(self, request: r.ACLRoleListRequest, call: Call) -> r.ACLRoleListResponse:
+        self._on_list(self._branch(call), RowKind.ROLES)
         return await self._acl_rows(
             request,
             call,
@@ -121,6 +125,7 @@ class BranchCopies:
     ) -> IndexedGenericConfigEntries:
         """Returns the branch's copies of the entries of the requested kinds."""
         branch = self._branch(call)
+        self._on_list(branch, RowKind.ENTRIES)
         known = announced_by(request.capabilities or "")
 
         def query() -> Steps[QueryResult[IndexedGenericConfigEntries]]:
@@ -135,6 +140,7 @@ class BranchCopies:
 
     async def intentions(self, request: DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         branch = self._branch(call)
+        self._on_list(branch, RowKind.INTENTIONS)
         known = announced_by(request.capabilities or "")
 
         def copy(row: ixn.Intention) -> ixn.Intention:
@@ -196,9 +202,9 @@ def _copies(rows: Any, copy: Callable[[Any], object]) -> Steps[list[Any]]:
     return list(filter(None, (yield from map_rows(rows, copy))))
 
 
-def branch_copies(context: ServerContext) -> Subsystem:
+def branch_copies(context: ServerContext, on_list: Callable[[str, RowKind], None]) -> Subsystem:
     """Returns the subsystem with the methods `Branch.*`."""
-    copies = BranchCopies(context)
+    copies = BranchCopies(context, on_list)
     return Subsystem(
         [
             Endpoint(methods.BRANCH_ANONYMOUS_TOKEN, Cost.POINT, copies.anonymous),

@@ -111,7 +111,7 @@ class _Arrivals:
             return PendingSite(name, f"does not replicate {kind}", unknown=True, final=True)
         if progress is SiteProgress.INCOMPLETE:
             return PendingSite(name, "cannot store all of it", stalled=True)
-        if progress is SiteProgress.UNREPORTED and (program := self._older_program(name)):
+        if program := self._older_program(name):
             return PendingSite(name, f"runs {program}", unknown=True, final=True)
         if absence := self._sites.absence(name):
             return PendingSite(name, absence, stalled=True)

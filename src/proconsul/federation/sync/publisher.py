@@ -90,6 +90,9 @@ class _Position(Struct):
     stored: dict[RowKind, str]
     """The digest of each kind that it copies."""
     is_incomplete: bool
+    is_current: bool
+    """False once the site may commit another state. Equal digests then prove nothing about later states: the
+    primary may have deleted a token that the site has stored since its report."""
     sequence: int = 0
     """The number of the latest state whose view the site is known to have committed."""
     compared: int = 0
@@ -133,9 +136,9 @@ class _Unit:
         while True:
             record = membership.current
             await self.refresh()
-            for site in list(self.positions):
+            for site in {*self.positions, *filter(None, self._views)}:
                 if site != _site(self._context, site.name):  # It was confined, or has left.
-                    del self.positions[site]
+                    self.positions.pop(site, None)
                     self._views.pop(site, None)
             await membership.next_change(record)
 
@@ -239,6 +242,7 @@ class ChangePublisher:
         if site.is_branch != bool(call.branch):
             raise PermissionDeniedError(f"{site.name} is not known here in the role that it has")
         if refusal := self._refusal(request, kinds, call):
+            self.forget_position(site.name, kinds[0])
             return ChangesResponse(refusal=refusal.reason)
         if not request.known:
             return ChangesResponse()
@@ -248,18 +252,25 @@ class ChangePublisher:
         async def present() -> Offer:
             offer = await unit.offer(site, kinds)
             before = position.sequence
-            position.note(offer)
+            if position.is_current:
+                position.note(offer)
             if position.sequence > before:
                 self.progressed.fire()
             return offer
 
         response = await unit.feed.respond(site, request, present)
         shares = response.shares or []
+        if shares:
+            position.is_current = False
         is_long = request.target or not all(is_nil(row.raw_digests) for row in shares)
         if RowKind.TOKENS in kinds and is_long:
             live = await unit.offer(site, [RowKind.LIVE_TOKENS])
             return replace(response, shares=unit.feed.changes_of(live.trees, request) + shares)
         return response
+
+    def forget_position(self, site: str, kind: RowKind) -> None:
+        """Notes that a site copies the unit of this kind by lists, so that its last report is outdated."""
+        self._unit_of(kind).positions.pop(_site(self._context, site), None)
 
     def _refusal(
         self, request: UnitChangesRequest, kinds: Sequence[RowKind], call: Call
@@ -281,7 +292,7 @@ class ChangePublisher:
     ) -> _Position:
         digests = {row.prefix: row.stored for row in request.known or ()}
         stored = {kind: digests.get(kind.prefix, "") for kind in kinds}
-        position = _Position(stored, request.is_incomplete)
+        position = _Position(stored, request.is_incomplete, is_current=bool(request.tag))
         earlier = unit.positions.get(site)
         if earlier and earlier.stored == stored:
             position.sequence = position.compared = earlier.sequence
@@ -306,8 +317,11 @@ class ChangePublisher:
             return SiteProgress.UNREPORTED
         if mark.kind not in position.stored:
             return SiteProgress.NOT_COPIED
-        if position.compared < mark.sequence:
-            position.note(await mark.unit.offer(key, list(position.stored)))
+        # An absent branch counts if its view is unchanged. A full member may have gone over to lists
+        # unnoticed, so it counts only by its waiting request.
+        if key.is_branch and position.is_current and position.compared < mark.sequence:
+            offer = await mark.unit.offer(key, list(position.stored))
+            position.note(offer if position.is_current else None)
         if position.sequence < mark.sequence:
             return SiteProgress.BEHIND
         return SiteProgress.INCOMPLETE if position.is_incomplete else SiteProgress.ARRIVED

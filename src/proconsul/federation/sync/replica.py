@@ -112,9 +112,9 @@ class UnitReplica:
         self._unfinished: ChangesResponse | None = None
         """The last response, if the transfer was only interrupted for an urgent commit."""
         self._tag = ""
-        """The tag of the last state that was committed."""
+        """The tag of the last state that was committed, or "" if the next request must not wait."""
         self._stored: dict[RowKind, str] = {}
-        """The digests of that state."""
+        """The digests of the last state that was committed."""
         self._committed_sequence = 0
         """The sequence of our own state after that commit."""
         self._is_incomplete = False
@@ -250,7 +250,8 @@ class UnitReplica:
     async def _note_committed(self, tag: str) -> None:
         self._committed_sequence = (await self._source.refresh()).sequence
         local, received = await self._difference()
-        self._tag = tag
+        # Tokens that have ended were left out, so the primary's return to this state would be a change.
+        self._tag = "" if RowKind.LIVE_TOKENS in received else tag
         self._stored = {kind: received[kind].digest for kind in self._kinds}
         for kind, tree in local.items():
             if tree.digest == received[kind].digest:
