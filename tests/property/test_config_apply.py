@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.mesh.config_entries import transition
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, inline_certificate
@@ -158,12 +159,12 @@ async def can_rewrite(server: PrimaryInMemory, files: State) -> bool:
 def is_copied(copies: tuple[kinds.ConfigEntry, ...], primary: PrimaryInMemory) -> bool:
     """Returns True if a secondary, which writes one entry at a time, finds a way to the primary's entries."""
     wanted = primary.context.store.config_entries.replicated().entries
-    reached = {transition.key_of(entry): transition.content(entry) for entry in copies}
+    reached = {key_of(entry): transition.content(entry) for entry in copies}
     for op, entry in transition.plan(copies, wanted):
-        reached[transition.key_of(entry)] = entry
+        reached[key_of(entry)] = entry
         if op == kinds.DELETE:
-            del reached[transition.key_of(entry)]
-    return reached == {transition.key_of(entry): transition.content(entry) for entry in wanted}
+            del reached[key_of(entry)]
+    return reached == {key_of(entry): transition.content(entry) for entry in wanted}
 
 
 @pytest.mark.deadline(280)

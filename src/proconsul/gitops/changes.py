@@ -21,10 +21,10 @@ from difflib import unified_diff
 
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.directories import EntryClaim
+from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.gitops import generated
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.ownership import UNKNOWN_DIGEST, Ownership
-from proconsul.state.tables import EntryKey
 
 
 @dataclass(frozen=True, repr=False)

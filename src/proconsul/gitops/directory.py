@@ -19,12 +19,12 @@ from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, EntryClaim
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.identity import Origin, origin_of
 from proconsul.gitops.primary import is_derived
 from proconsul.runtime import regular_file
-from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.wire import hcl
 

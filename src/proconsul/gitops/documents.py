@@ -27,8 +27,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     SOURCE_DATACENTER,
 )
 from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
-from proconsul.mesh.config_entries.transition import key_of
-from proconsul.state.tables import EntryKey
+from proconsul.domain.mesh.config_entries.keys import EntryKey, key_of
 from proconsul.util.command_errors import CommandError, error_prefix
 
 HIDDEN = "<hidden>"

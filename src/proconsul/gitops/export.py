@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.directories import EntryClaim
+from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.gitops.changes import part_of_directory
 from proconsul.gitops.directory import (
     OLDER_EXPORT,
@@ -23,7 +24,6 @@ from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.generated import ACME, generator_of
 from proconsul.gitops.ownership import Ownership
 from proconsul.gitops.primary import PrimaryState
-from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.util.listing import some_names
 

@@ -27,10 +27,10 @@ from proconsul.domain.mesh.config_entries.directories import (
     DirectoryRecords,
     EntryClaim,
 )
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.gitops.directory import EntryDirectory, Manifest
 from proconsul.gitops.documents import APPLIED_NOTE, EntryVersion, Versions
 from proconsul.gitops.generated import without_generated
-from proconsul.state.tables import EntryKey, entry_key
 
 UNKNOWN_DIGEST = "unknown"
 """Stands for the version that release 0.3.0 last applied. It is unknown, so an entry that differs from

@@ -11,6 +11,7 @@ from proconsul.client import ApiError, Client, models
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.transaction import KEEP
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.gitops.changes import PlannedChange
@@ -19,7 +20,6 @@ from proconsul.gitops.documents import EntryVersion
 from proconsul.gitops.ownership import Ownership
 from proconsul.gitops.primary import PrimaryState
 from proconsul.mesh.config_entries.trial import try_changes
-from proconsul.state.tables import EntryKey
 from proconsul.util.command_errors import CommandError
 
 Changes: TypeAlias = Mapping[EntryKey, PlannedChange]

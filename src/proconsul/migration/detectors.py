@@ -15,6 +15,7 @@ from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.catalog.types import MESH_GATEWAY, EnvoyExtension, HealthCheck, NodeService
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverConfigEntry
 from proconsul.domain.mesh.intentions.types import folded
 from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
@@ -22,7 +23,6 @@ from proconsul.migration.findings import Findings
 from proconsul.net.local_addresses import is_routable
 from proconsul.runtime.scope import TaskScope
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
-from proconsul.state.tables import entry_key
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion

@@ -14,10 +14,10 @@ from typing import Any
 from proconsul.domain.catalog import types as c
 from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import DELETE, DELETE_CAS, ConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.state.store import Store
-from proconsul.state.tables import entry_key
 from proconsul.state.virtual_ips import holds_address
 from proconsul.util.gocase import go_lower
 

@@ -15,6 +15,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import (
     IndexedGenericConfigEntries,
     as_consul_checks,
@@ -46,7 +47,6 @@ from proconsul.state.tables import (
     INTENTION_ENTRIES,
     INTENTIONS_TO,
     Tables,
-    entry_key,
 )
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry

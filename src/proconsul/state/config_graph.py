@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import PERMISSIVE
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.mesh.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import Tables
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 

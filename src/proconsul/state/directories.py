@@ -13,6 +13,7 @@ from proconsul.domain.mesh.config_entries.directories import (
     DirectoryRecord,
     EntryClaim,
 )
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.transaction import (
     KEEP,
     EntryTransaction,
@@ -21,7 +22,7 @@ from proconsul.domain.mesh.config_entries.transaction import (
 from proconsul.state import config_entries, connect, final_state, records
 from proconsul.state.errors import StateError
 from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import DIRECTORY_RECORDS, Tables, entry_key
+from proconsul.state.tables import DIRECTORY_RECORDS, Tables
 from proconsul.state.transaction import Transaction
 
 

@@ -17,6 +17,7 @@ from proconsul.domain.codec.unknown_fields import Unknown
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.exported_services import EXPORTS_NAME
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import protects_exports
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
@@ -27,7 +28,7 @@ from proconsul.state.config_graph import (
     loaded_resolvers,
 )
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import Tables
 from proconsul.util.goquote import go_quote as quote
 from proconsul.util.refusal import Refusal
 

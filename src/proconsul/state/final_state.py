@@ -13,12 +13,13 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple, TypeAlias
 
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.mesh.discovery_chain.graph import ChainError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state import config_graph, export_graph, intention_graph
 from proconsul.state.errors import StateError
-from proconsul.state.tables import EntryKey, Tables, entry_key
+from proconsul.state.tables import Tables
 
 _Lookup: TypeAlias = Callable[[str, str], c.ConfigEntry | None]
 _AFFECTING_CHAINS = (

@@ -24,6 +24,7 @@ from proconsul.domain.catalog.types import (
     mesh_name,
 )
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import (
     INGRESS_GATEWAY,
     SERVICE_DEFAULTS,
@@ -33,14 +34,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceConfigEntry,
 )
 from proconsul.domain.mesh.gateways import GatewayService, services_behind
-from proconsul.state.tables import (
-    GATEWAY_SERVICES,
-    PEERINGS,
-    GatewayKey,
-    InstanceKey,
-    Tables,
-    entry_key,
-)
+from proconsul.state.tables import GATEWAY_SERVICES, PEERINGS, GatewayKey, InstanceKey, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 

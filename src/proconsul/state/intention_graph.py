@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import Any
 
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.state.config_graph import as_consul_loads, compiled
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import Tables
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 

@@ -17,6 +17,7 @@ from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import encode_whole
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
 from proconsul.domain.mesh.intentions.entries import (
     as_entries,
@@ -29,7 +30,7 @@ from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.state import config_entries, intention_index
 from proconsul.state.intention_graph import misfit
 from proconsul.state.table import INTENTIONS, METADATA
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.wire.msgpack_depth import cut_deep_values
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole
 from proconsul.domain.mesh.caller_sites import admits_branch
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
     SERVICE_INTENTIONS,
@@ -32,7 +33,6 @@ from proconsul.state.tables import (
     INTENTIONS_FROM,
     INTENTIONS_TO,
     Tables,
-    entry_key,
 )
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry

@@ -14,10 +14,11 @@ from proconsul import proto
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
 from proconsul.proto import parse
 from proconsul.state.errors import StateError
-from proconsul.state.tables import CONFIG_ENTRIES, Tables, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.wire import msgpack
 

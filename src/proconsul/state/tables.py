@@ -79,9 +79,6 @@ woken by new names, because ACLs may allow another spelling of the same one."""
 InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
 
-EntryKey = tuple[str, str]
-"""(kind, name) of a config entry, the name in lower case."""
-
 GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 
@@ -95,11 +92,6 @@ NodeRows = tuple[Node, dict[str, NodeService], dict[str, HealthCheck], Instances
 def successor(number: int) -> int:
     """One more, as in 64 bits without sign: 0 follows the last. Others' numbers may be any."""
     return (number + 1) & (1 << 64) - 1
-
-
-def entry_key(kind: str, name: str) -> tuple[str, str]:
-    """The key of a config entry: its name is the same one in any case of letters."""
-    return kind, go_lower(name)
 
 
 class Tables:

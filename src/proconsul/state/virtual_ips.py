@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from proconsul.domain.catalog.types import NodeService, ServiceAddress, ServiceName, mesh_name
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
-from proconsul.state.tables import VIRTUAL_IPS, Tables, entry_key
+from proconsul.state.tables import VIRTUAL_IPS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.address import is_ip
 from proconsul.util.gocase import go_lower

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from proconsul.domain.branch_config.entries import claim_placeholders, entry_for, intention_for
 from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import LOCAL_KINDS
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.directories import stored_records
 from proconsul.state.table import INTENTIONS, POLICIES, ROLES, TOKENS
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import Tables
 from proconsul.state.watch import WatchRegistry
 
 Rows = dict[tuple[Any, ...], Any]

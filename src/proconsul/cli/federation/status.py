@@ -18,7 +18,6 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
-from proconsul.cli.federation.matrix import show_matrix
 from proconsul.cli.federation.site_findings import show_site, with_remedies
 from proconsul.cli.reports import decode_report, table, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
@@ -75,6 +74,8 @@ def show(parsed: Parsed) -> int:
     $ proconsul federation status -matrix
     """
     if parsed["matrix"]:
+        from proconsul.cli.federation.matrix import show_matrix  # It loads asyncio.
+
         return show_matrix(parsed)
     if parsed.args:
         return show_site(parsed, connect(parsed))

@@ -27,11 +27,11 @@ from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.cli.mesh.protocols import ProtocolChanges
+    from proconsul.domain.mesh.config_entries.keys import EntryKey
     from proconsul.gitops.changes import Comparison, PlannedChange
     from proconsul.gitops.directory import EntryDirectory
     from proconsul.gitops.ownership import Ownership
     from proconsul.gitops.primary import PrimaryState
-    from proconsul.state.tables import EntryKey
 
 _COMMON = (
     string_flag("owner", "The ID for a directory that has no file .directory yet."),

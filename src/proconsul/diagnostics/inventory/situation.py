@@ -16,7 +16,7 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
 from proconsul.domain.peering.report_names import imported_name, peer_label
-from proconsul.server.queries.selection import Selector
+from proconsul.domain.queries.selector import Selector
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import run_to_completion

@@ -15,7 +15,7 @@ from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
-from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.federation.status.collector import SERVERS_MAX
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage
@@ -162,11 +162,6 @@ class ProbeClient:
             cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
             finding = _diagnose(asked, cause, self.home, datacenter)
             return ProbeResult(problem=FindingRow.of(finding))
-
-
-def leader_of(peers: list[RaftServer]) -> str:
-    """Returns the node name of the leader, or "" if there is none."""
-    return next((peer.node for peer in peers if peer.leader), "")
 
 
 def _diagnose(asked: str, error: Exception, home: str, datacenter: str) -> Finding:

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.causes import RootCause, root_causes
-from proconsul.diagnostics.overview.client import leader_of
 from proconsul.diagnostics.overview.findings import (
     Freshness,
     State,
@@ -26,7 +25,7 @@ from proconsul.domain.diagnosis.findings import Component, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.topology import Topology
-from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.federation.status.coverage import neighbours
 from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, ProbeSummary
 from proconsul.federation.status.summary import probed_findings

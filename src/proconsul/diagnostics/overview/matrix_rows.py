@@ -12,10 +12,9 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication, token_hint
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
-from proconsul.federation.status.silence import SILENCES
-from proconsul.server.replication.replicator import diagnose_replication, token_hint
 
 Evaluation = tuple[State, FindingRow | None]
 WORKS: Evaluation = (State.WORKS, None)
@@ -127,7 +126,7 @@ def far_gateways(
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
     if not probe.is_cut or probe.reach is ProbeReach.SERVER:
         return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
-    are_gone = probe.cause in (*SILENCES, routes.SITE_SILENT.code)
+    are_gone = probe.cause in (*routes.SILENCES, routes.SITE_SILENT.code)
     evaluation = (State.FAILS if are_gone else State.UNKNOWN, problem_of(probe))
     last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
     return [gateway_row(gateway, evaluation) for gateway in registered or last]

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.advice import advise
-from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult, leader_of
+from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult
 from proconsul.diagnostics.overview.findings import Freshness, State, worst
 from proconsul.diagnostics.overview.server_rows import (
     AutopilotRow,
@@ -24,7 +24,7 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
-from proconsul.domain.operator.types import RaftServer
+from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.federation.status.collector import SERVERS_MAX
 from proconsul.federation.status.reports import Probe, ServerDetails
 from proconsul.rpc import methods

@@ -67,6 +67,11 @@ class RaftServer(GoStruct, frozen=True, gc=False):
     read_replica: Annotated[bool | UnsetType, Tag.OMIT_EMPTY] = UNSET
 
 
+def leader_of(peers: list[RaftServer]) -> str:
+    """Returns the node name of the leader, or "" if there is none."""
+    return next((peer.node for peer in peers if peer.leader), "")
+
+
 class RaftConfigurationResponse(GoStruct, frozen=True, gc=False):
     servers: list[RaftServer] | None = None
     index: Int64 = 0

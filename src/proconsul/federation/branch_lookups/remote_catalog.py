@@ -20,9 +20,11 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.branch_view import BranchLookupRequest
+from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.rules import is_terminating
 from proconsul.domain.queries import types as q
+from proconsul.domain.queries.selector import Selector
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.from_branch.rules import refusal
@@ -31,8 +33,6 @@ from proconsul.runtime.clients import client, counted
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.server.context import ServerContext
-from proconsul.server.queries.selection import Selector
-from proconsul.state.catalog.results import has_meta, has_tags
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import filter_rows, map_rows

@@ -15,6 +15,7 @@ from itertools import accumulate
 
 from proconsul.domain.base import encode, raw_time
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.replication_errors import token_hint
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError, DomainError
 from proconsul.domain.federation.branch_gateways import state_of_branch
@@ -41,7 +42,6 @@ from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
 from proconsul.runtime.backoff import remote_backoff
 from proconsul.runtime.scope import TaskScope, gather_in_order
 from proconsul.server.context import ServerContext
-from proconsul.server.replication.replicator import token_hint
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.watch import Watch
 from proconsul.util.errors import ProconsulError

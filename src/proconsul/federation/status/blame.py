@@ -15,7 +15,6 @@ from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import Action, look_there
 from proconsul.federation.status.failures import Failure, ProbeT
-from proconsul.federation.status.silence import SILENCES
 from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.printable import plain_name, plain_text
@@ -86,7 +85,7 @@ def blame_branch(failure: Failure, branch: str) -> Failure:
 def with_isolation(rows: Sequence[DatacenterRow], here: str) -> Sequence[DatacenterRow]:
     """Returns the rows with one fault of our uplink, if all other datacenters seem to have failed."""
     others = [row for row in rows if not (row.local or row.offline)]
-    silent = {row.datacenter for row in others if row.cause in SILENCES}
+    silent = {row.datacenter for row in others if row.cause in routes.SILENCES}
     if len(silent) < ISOLATING_MIN or not all(row.is_cut for row in others):
         return rows
     fault = f"{Component.GATEWAY}/{here}"

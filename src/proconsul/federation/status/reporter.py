@@ -17,6 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.diagnosis.causes.replication import FAILS
 from proconsul.domain.diagnosis.causes.routes import GOSSIP_KEY, UNKNOWN_DATACENTER
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.remedies import (
     investigate,
@@ -41,7 +42,7 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
-from proconsul.server.replication.replicator import Replicator, diagnose_replication
+from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.defaults import STATUS_S

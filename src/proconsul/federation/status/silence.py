@@ -23,7 +23,6 @@ from proconsul.util.printable import plain_name
 
 SITE = "site"
 """The `hop` of such a row."""
-SILENCES = routes.REMOTE_GATEWAY_UNREACHABLE.code, routes.NO_TUNNEL.code
 
 
 def switched_off(name: str, nodes: Sequence[str], seen_s: float) -> Finding:
@@ -43,7 +42,7 @@ def with_likely_cause(row: DatacenterRow, server: Vantage) -> DatacenterRow:
     The rows of its servers and gateways keep the steps for the less likely faults.
     """
     name = row.datacenter
-    if row.reachable or row.cause not in SILENCES or row.fault != f"gateway/{name}":
+    if row.reachable or row.cause not in routes.SILENCES or row.fault != f"gateway/{name}":
         return row
     state = next((state for state in server.states if state.datacenter == name), None)
     gateways = exposed((state and state.mesh_gateways) or ())

@@ -26,6 +26,7 @@ from proconsul.domain.mesh.config_entries.directories import (
     DirectoryRecord,
     EntryClaim,
 )
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.intentions import types as ixn
@@ -47,7 +48,6 @@ from proconsul.mesh.intentions.replication import denials_message
 from proconsul.server.context import ServerContext
 from proconsul.state import intention_graph, records
 from proconsul.state.config_entries import change_rank
-from proconsul.state.tables import EntryKey, entry_key
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 

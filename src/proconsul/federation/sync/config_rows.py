@@ -32,6 +32,7 @@ from proconsul.domain.kv.sharing import SharedRow
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.domain.mesh.config_entries.opaque import (
     OPAQUE_KINDS,
@@ -48,7 +49,7 @@ from proconsul.mesh.config_entries.transition import content
 from proconsul.server.context import ServerContext
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, EntryKey, Tables, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, Tables
 from proconsul.state.watch import Watch
 from proconsul.util.gocase import go_lower
 

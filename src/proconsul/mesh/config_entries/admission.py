@@ -21,6 +21,7 @@ from proconsul.domain.mesh.config_entries.gateway_policy import (
     GATEWAY_POLICY,
     GatewayPolicyConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.discovery_chain.graph import (
     COST_MAX,
     ChainError,
@@ -39,7 +40,6 @@ from proconsul.server.kv.shares import check_prefix
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
-from proconsul.state.tables import entry_key
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote

@@ -23,6 +23,7 @@ from proconsul.domain.mesh.config_entries.directories import (
 )
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.transaction import (
     KEEP,
     EntryTransaction,
@@ -43,7 +44,6 @@ from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.directories import is_current, stored_records
 from proconsul.state.table import METADATA
-from proconsul.state.tables import entry_key
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
 

@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.mesh.config_entries.acme import delete_issued
 from proconsul.mesh.config_entries.admission import (
@@ -63,7 +64,6 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.tables import entry_key
 from proconsul.util import unsupported
 
 _COSTLY_TO_VALIDATE = (c.ServiceIntentionsConfigEntry, c.ServiceResolverConfigEntry, c.EdgeEntry)

@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key, key_of
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
-from proconsul.mesh.config_entries.transition import LINKING_KINDS, key_of
+from proconsul.mesh.config_entries.transition import LINKING_KINDS
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
-from proconsul.state.tables import Tables, entry_key
+from proconsul.state.tables import Tables
 
 
 def overridden(

@@ -22,6 +22,7 @@ from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
+from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryRequest,
     IndexedGenericConfigEntries,
@@ -31,7 +32,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.own_protocols import overridden, override_warning
-from proconsul.mesh.config_entries.transition import EntryOperation, content, key_of, plan
+from proconsul.mesh.config_entries.transition import EntryOperation, content, plan
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (

@@ -13,21 +13,17 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key, key_of
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
-from proconsul.state.tables import EntryKey, Tables, entry_key
+from proconsul.state.tables import Tables
 
 EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
 EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
 
 LINKING_KINDS = (c.INGRESS_GATEWAY, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
-
-
-def key_of(entry: c.ConfigEntry) -> EntryKey:
-    """Returns the entry's key in the state, in which the case of letters does not matter."""
-    return entry_key(entry.kind, entry.name)
 
 
 def content(entry: c.ConfigEntry) -> c.ConfigEntry:

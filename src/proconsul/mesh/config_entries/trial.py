@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.discovery_chain.graph import ChainTooLargeError
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.system_metadata import SystemMetadataEntry
@@ -17,7 +18,6 @@ from proconsul.mesh.config_entries.transition import place_entry
 from proconsul.state import final_state
 from proconsul.state.final_state import Misfit
 from proconsul.state.store import Store
-from proconsul.state.tables import EntryKey
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 

@@ -14,6 +14,7 @@ from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.domain.mesh.edge.status_planner import PLANNED_KINDS, DerivedWrite, StatusPlanner
@@ -25,7 +26,7 @@ from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
-from proconsul.state.tables import CONFIG_ENTRIES, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES
 from proconsul.util.steps import batched
 
 log = logging.getLogger("proconsul.api_gateway")

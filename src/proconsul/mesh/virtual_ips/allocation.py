@@ -30,6 +30,7 @@ from proconsul.domain.kv.txn import TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import virtual_ips as v
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.mesh.config_entries.admission import OF_SERVICES
 from proconsul.mesh.envoy.names import is_valid_sni
 from proconsul.rpc.blocking import next_change
@@ -41,7 +42,7 @@ from proconsul.server.reads import RequestError
 from proconsul.state.errors import StateError
 from proconsul.state.gateways import destination_of
 from proconsul.state.store import Store
-from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables, entry_key
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, VIRTUAL_IPS, Tables
 from proconsul.state.virtual_ips import find, range_refusal
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import map_rows

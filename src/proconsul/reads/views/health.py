@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as c
+from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.catalog.subscriptions import VIEWS_MAX
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.reads.views.channel import ChannelRoute, ViewChannel
@@ -30,7 +31,6 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import BlockingLimits
-from proconsul.state.catalog.results import has_meta, has_tags
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import filter_rows

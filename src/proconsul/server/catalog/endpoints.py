@@ -13,6 +13,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import excess_in_node
+from proconsul.domain.catalog.matching import has_meta
 from proconsul.domain.catalog.types import service_node
 from proconsul.domain.catalog.validate import wrong_uuid
 from proconsul.domain.filters.filter import Filter
@@ -37,7 +38,7 @@ from proconsul.server.reads import RequestError, Scanner, count_query, refuse, s
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.checks import MisspelledCheckError
 from proconsul.state.catalog.queries import CatalogQueries
-from proconsul.state.catalog.results import has_meta, tags_by_service
+from proconsul.state.catalog.results import tags_by_service
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import is_terminating
-from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
-from proconsul.state.catalog.results import has_meta
+from proconsul.domain.queries.selector import Selector
+from proconsul.domain.queries.types import PreparedQuery
 from proconsul.state.store import Store
-from proconsul.util.gocase import equal_fold, go_lower
+from proconsul.util.gocase import equal_fold
 from proconsul.util.steps import Steps, filter_rows
 
 FIRST_WITHIN = 10
@@ -34,54 +33,6 @@ def selected(
         behind = yield from catalog.check_service_nodes(wanted.service)
         return selector.without_failing_gateways(rows, behind.value or [])
     return rows
-
-
-class Selector:
-    """Filters instances for one query. The time for each does not depend on the size of the query."""
-
-    __slots__ = ("_excluded", "_ignored", "_query", "_required")
-
-    def __init__(self, query: ServiceQuery) -> None:
-        self._query = query
-        self._ignored = set(query.ignore_check_ids or ())
-        tags = [go_lower(tag) for tag in query.tags or ()]
-        self._required = {tag for tag in tags if not tag.startswith("!")}
-        self._excluded = {tag[1:] for tag in tags if tag.startswith("!")}
-
-    def selects(self, row: CheckServiceNode) -> bool:
-        """Returns True if the instance is healthy enough, and has the metadata and the tags.
-
-        It must have no tag that the query names with `!`. The case of letters does not matter in tags.
-        """
-        query = self._query
-        own = set(map(go_lower, row.service.tags or ())) if query.tags else set()
-        return (
-            self._is_healthy(row)
-            and has_meta(row.node.meta, query.node_meta)
-            and has_meta(row.service.meta, query.service_meta)
-            and self._required <= own
-            and own.isdisjoint(self._excluded)
-        )
-
-    def without_failing_gateways(
-        self, rows: list[CheckServiceNode], behind: list[CheckServiceNode]
-    ) -> list[CheckServiceNode]:
-        """Drops the terminating gateways of `rows` if no instance `behind` them is healthy.
-
-        They stay if the query has no alternative, neither another proxy nor a failover.
-        """
-        others = [row for row in rows if not is_terminating(row)]
-        failover = self._query.failover
-        has_alternative = others or failover.nearest_n > 0 or failover.named
-        return others if has_alternative and not any(map(self._is_healthy, behind)) else rows
-
-    def _is_healthy(self, row: CheckServiceNode) -> bool:
-        only_passing = self._query.only_passing
-        for check in row.checks or ():
-            fails = check.status == "critical" or (only_passing and check.status != "passing")
-            if fails and check.check_id not in self._ignored:
-                return False
-        return not is_outbound_only(row.service.meta)
 
 
 def node_first(node: str, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 
+from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.catalog.types import (
     ANY_STATE,
     MESH_GATEWAY,
@@ -24,8 +25,6 @@ from proconsul.state.catalog.indexes import kind_index, service_index
 from proconsul.state.catalog.lookup import ServiceLookup
 from proconsul.state.catalog.results import (
     by_node,
-    has_meta,
-    has_tags,
     in_order,
     instances_of,
     node_info,

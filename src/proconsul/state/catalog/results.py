@@ -29,18 +29,6 @@ TAGS_SORTED_MAX = 50_000
 """`sorted` holds the GIL, so sorting the millions of tags that one service can have would also stop Raft."""
 
 
-def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool:
-    """Returns True if `meta` contains all pairs of `wanted`."""
-    if not wanted:
-        return True
-    return meta is not None and wanted.items() <= meta.items()
-
-
-def has_tags(tags: list[str] | None, wanted: frozenset[str]) -> bool:
-    """Returns True if `tags` include all `wanted` ones, which are in lower case."""
-    return wanted.issubset(map(go_lower, tags or ()))
-
-
 def tags_by_service(
     instances: Iterable[tuple[str, list[str] | None]],
 ) -> Steps[dict[str, list[str]]]:

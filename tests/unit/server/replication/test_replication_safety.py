@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
 from proconsul.server.acl.replicated import ReplicatedTokens
 from proconsul.server.replication.fingerprint import FINGERPRINT
-from proconsul.server.replication.replicator import diagnose_replication
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
 from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture

@@ -351,6 +351,8 @@ RPC = RouteCause(
     investigate("look at the server's log"),
 )
 
+SILENCES = REMOTE_GATEWAY_UNREACHABLE.code, NO_TUNNEL.code
+"""The codes with which probes fail if nothing comes back from the other datacenter."""
 CUTS = tuple(
     cause
     for cause in (*declared_in(globals()), *handshakes.ALL)

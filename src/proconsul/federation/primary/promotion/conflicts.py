@@ -17,9 +17,10 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.domain.mesh.intentions.entries import as_entries
 from proconsul.mesh.config_entries.replication import ConfigEntryReplica
-from proconsul.mesh.config_entries.transition import content, key_of
+from proconsul.mesh.config_entries.transition import content
 from proconsul.mesh.intentions.replication import IntentionReplica
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replicated import (

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.promotion import (
     HANDOVER,
@@ -25,7 +26,7 @@ from proconsul.federation.primary.fence import open_handover
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.context import ServerContext
-from proconsul.server.replication.replicator import Replicator, diagnose_replication
+from proconsul.server.replication.replicator import Replicator
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")

@@ -16,6 +16,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import AccessDeniedError, UnknownMethodError
 from proconsul.domain.federation.promotion import (
@@ -36,7 +37,7 @@ from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
-from proconsul.server.replication.replicator import Replicator, diagnose_replication
+from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.directories import stored_records
 from proconsul.util.defaults import ANONYMOUS_SECRET

@@ -15,6 +15,7 @@ from proconsul.cluster.server_members import servers_of
 from proconsul.domain.diagnosis.causes import health, storage
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.states import addresses, usable
@@ -37,7 +38,7 @@ from proconsul.server.branch_obstacles import local_obstacles
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
-from proconsul.server.replication.replicator import Replicator, diagnose_replication
+from proconsul.server.replication.replicator import Replicator
 from proconsul.server.stall import DISK_FULL, QUARANTINED
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.address import host_port
