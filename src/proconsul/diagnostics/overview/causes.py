@@ -112,7 +112,7 @@ def root_causes(
     for symptom in symptoms:
         groups.setdefault(root(symptom.fault), []).append(symptom)
     in_order = dict.fromkeys((*map(root, faults.values()), *sorted(groups)))
-    causes = [_cause(fault, groups[fault]) for fault in in_order]
+    causes = [_cause(fault, groups[fault], names) for fault in in_order]
     return sorted(causes, key=lambda cause: cause.state.severity.rank)
 
 
@@ -269,7 +269,7 @@ def _mutual_blame(cuts: dict[str, str], nodes: dict[str, set[str]]) -> Iterator[
             yield fault, back if nodes[back] else blame.link(source, to)
 
 
-def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
+def _cause(fault: str, symptoms: Sequence[_Symptom], datacenters: Collection[str]) -> RootCause:
     """Members come first among the symptoms, and their own problems have the most precise remedies."""
     kind, _, place = fault.partition("/")
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
@@ -296,6 +296,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom]) -> RootCause:
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
     problem = replace(_most_precise(own), severity=state.severity)
+    if place in datacenters:  # A probe names the datacenter that it has asked, or none.
+        problem = replace(problem, datacenter=place)
     return RootCause(fault, title, state, problem, list(labels), links)
 
 

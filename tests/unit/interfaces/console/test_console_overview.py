@@ -106,6 +106,7 @@ def test_the_applications_are_green_only_if_every_site_that_is_online_has_report
     down = {"Cause": "service-down", "Severity": "critical", "Part": "services", "Name": "till"}
     down |= {"Datacenter": "shop", "Reason": ""}
     cut = {"State": "fails", "Links": ["hub/shop"], "Problem": {"Datacenter": "shop"}}
+    between = {**cut, "Problem": {"Datacenter": ""}}
     expected = [
         (view("works", shop), "good", "Every called service"),
         (view("offline", silent), "good", "Checked in 1 datacenter."),
@@ -113,6 +114,8 @@ def test_the_applications_are_green_only_if_every_site_that_is_online_has_report
         (view("works"), "unknown", "The services of shop are not known"),
         (view("works", {**shop, "Findings": [down]}), "bad", "till is down in shop"),
         (view("fails", silent, causes=[cut]), "bad", "links are broken at"),
+        (view("fails", silent, causes=[cut]), "bad", "dc=shop"),
+        (view("fails", silent, causes=[between]), "bad", "dc=hub"),
         ([{"error": {"message": "no"}, "value": {"Sites": []}}, {}], "unknown", "It is not known"),
     ]
     shown = evaluate(OVERVIEW, [case for case, _, _ in expected])

@@ -32,7 +32,10 @@ export function applications({ value, error }, matrix) {
   const found = value.Sites.flatMap(({ Findings }) => Findings).filter(({ Part }) => Part === "services");
   const cut = matrix.Causes.filter(({ State, Links }) => State === "fails" && Links.length);
   const checked = new Set(value.Sites.filter(({ Reports }) => Reports).map(({ Name }) => Name));
-  const explained = new Set(cut.map(({ Problem }) => Problem.Datacenter));
+  // The fault of a link, or a difference between its ends, belongs to no single datacenter.
+  const explained = new Set(
+    cut.flatMap(({ Problem, Links }) => Problem.Datacenter || Links.flatMap((ends) => ends.split("/"))),
+  );
   const unchecked = matrix.Datacenters.filter(
     ({ Name, State }) => State !== "offline" && !checked.has(Name) && !explained.has(Name),
   ).map(({ Name }) => Name);
