@@ -283,7 +283,7 @@ def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machin
     config = json.dumps({"Provider": "consul", "Config": {"PrivateKey": key, "RootCert": root}})
     server.types(f"proconsul connect ca set-config -config-file /dev/stdin <<< '{config}'")
     until_seen(server, steps["diagnose"], " expired ")
-    server.types(steps["rotate"])
+    server.types(f"{steps['rotate'].strip()} -force")
     _until_succeeds(
         client,
         f"{CURL}/v1/agent/connect/ca/leaf/web | jq -r .CertPEM > leaf.pem\n"

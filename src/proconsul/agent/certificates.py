@@ -15,17 +15,20 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.diagnosis import held_certificates as held
-from proconsul.domain.diagnosis.causes.certificates import EXPIRES
-from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.diagnosis.causes.certificates import BRANCH_ROOT_EXPIRES, EXPIRES
+from proconsul.domain.diagnosis.causes.routes import BRANCH_ROOT_EXPIRED
+from proconsul.domain.diagnosis.findings import Component, FindingRow, Severity
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Remedy, remedy_text
 from proconsul.net.tls_config import TlsContexts
 from proconsul.settings.telemetry import CertificateTelemetry
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.validity import WARN_BEFORE
 
 if TYPE_CHECKING:
     from proconsul.state.connect import ConnectQueries
@@ -33,7 +36,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.agent.certificates")
 
 LOOK_S = 10.0
-WARN_BEFORE = timedelta(days=28)
 WARN_AT_SHARE = 0.4
 """Certificates that live for less than 70 days are warned of when this share of their life is left."""
 WARN_AGAIN_S = 24 * 3600.0
@@ -53,6 +55,8 @@ class Use(Struct, frozen=True):
     pem: Callable[[], str]
     is_from_servers: Callable[[], bool] = lambda: False
     """Returns True while the servers issue the certificate, as with `auto_encrypt`."""
+    branch: Callable[[], str] = str
+    """Returns the name of this datacenter while the certificate is a branch's own root, or else ""."""
 
 
 class Certificate(Struct, frozen=True):
@@ -85,27 +89,36 @@ def agent_certificate(tls: TlsContexts | None) -> list[Use]:
     ]
 
 
-def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
+def mesh_certificates(
+    identity: Identity, connect: ConnectQueries, is_branch: Callable[[], bool]
+) -> list[Use]:
     """The certificates of the mesh's CA, which servers know."""
+
+    def branch() -> str:
+        return identity.datacenter if is_branch() else ""
 
     def root() -> str:
         active = connect.active_root().value
         return active.root_cert if active is not None else ""
 
     def signing() -> str:
-        """A primary without Vault signs with the root, all others with the last intermediate."""
+        """A branch, or a primary without Vault, signs with its root. Others use the last intermediate."""
         active = connect.active_root().value
         own = active.intermediate_certs if active is not None else None
         in_vault = any(state.in_vault for state in connect.signing_states())
-        return own[-1] if own and (in_vault or not identity.is_primary) else root()
+        has_own_root = identity.is_primary or is_branch()
+        return own[-1] if own and (in_vault or not has_own_root) else root()
 
     return [
-        Use("mesh root CA", "consul.mesh.active-root-ca.expiry", held.MESH_ROOT, root),
+        Use(
+            "mesh root CA", "consul.mesh.active-root-ca.expiry", held.MESH_ROOT, root, branch=branch
+        ),
         Use(
             "mesh signing CA",
             "consul.mesh.active-signing-ca.expiry",
             held.MESH_INTERMEDIATE,
             signing,
+            branch=branch,
         ),
     ]
 
@@ -218,11 +231,14 @@ class CertificateWatch:
 
 def _problem(use: Use, certificate: Certificate, now: datetime) -> FindingRow:
     end = certificate.not_after
-    finding = EXPIRES.found(
+    cause = held.branch_root_cause(has_expired=end <= now) if use.branch() else EXPIRES
+    finding = cause.found(
         f"the certificate of {use.name} ({certificate.subject}) ends at {_text(end)}",
         remedy=_remedy(use, certificate),
         severity=Severity.CRITICAL if end <= now else None,
     )
+    if cause is BRANCH_ROOT_EXPIRED:
+        finding = replace(finding, fault=f"{Component.CERTIFICATE}/{use.branch()}")
     return FindingRow.of(finding)
 
 
@@ -240,6 +256,8 @@ def _renews_itself(use: Use, certificate: Certificate) -> bool:
 
 
 def _remedy(use: Use, certificate: Certificate) -> Remedy:
+    if branch := use.branch():
+        return BRANCH_ROOT_EXPIRES.remedy_for(datacenter=branch)
     return held.expiry_cause(_kind(use, certificate), certificate.issuer).remedy_for()
 
 

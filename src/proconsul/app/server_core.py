@@ -129,7 +129,8 @@ class ServerCore:
         """The certificate between agents, and those of the mesh's CA."""
         identity = self.server.config.identity
         connect = self.server.store.connect
-        return [*agent_certificate(self.tls), *mesh_certificates(identity, connect)]
+        mesh = mesh_certificates(identity, connect, lambda: self.server.context.is_branch)
+        return [*agent_certificate(self.tls), *mesh]
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
         """Probes all datacenters, and then fetches their reports on peerings."""

@@ -100,6 +100,7 @@ def subsystems(
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.condition.subsystem(),
         federation.recovery.subsystem(),
+        federation.status_reporter.obstacles.subsystem(),
         generations(context, consensus.raft, cluster.standing, consensus.tls),
         state.scheduled_snapshots.subsystem(),
         state.comparison.subsystem(),

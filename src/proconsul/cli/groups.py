@@ -76,7 +76,8 @@ GROUPS: dict[str, str] = {
   services.
 
       $ proconsul connect ca get-config > ca.json
-      $ proconsul connect ca set-config -config-file ca.json""",
+      $ proconsul connect ca set-config -config-file ca.json
+      $ proconsul connect ca rotate""",
     "federation": """Invite, inspect and remove datacenters
   Manages the datacenters of the federation, and shows whether they can be reached.
 

@@ -73,6 +73,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".mesh.ca:get",
         "Display the current Connect Certificate Authority (CA) configuration",
     ),
+    "connect ca rotate": (".mesh.ca:rotate", "Replaces the root of the mesh"),
     "connect ca set-config": (".mesh.ca:set_config", "Modify the current Connect CA configuration"),
     "connect dial": (".mesh.dial:run", "Connects standard input and output to a service"),
     "connect envoy": (".mesh.envoy.command:command", "Runs or configures Envoy"),

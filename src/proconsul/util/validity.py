@@ -7,9 +7,13 @@ same rule repairs it. Times are Unix seconds.
 from __future__ import annotations
 
 import math
+from datetime import timedelta
 from typing import NamedTuple
 
 from proconsul.util.refusal import Refusal
+
+WARN_BEFORE = timedelta(days=28)
+"""How long before its end a long-lived certificate is reported."""
 
 
 class Validity(NamedTuple):

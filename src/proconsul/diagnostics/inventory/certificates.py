@@ -41,6 +41,8 @@ class DatacenterCertificates(NamedTuple):
     is_complete: bool = True
     """False if an agent may hold leaves that are not listed."""
     is_branch: bool = False
+    """True for a branch other than our own datacenter, whose responses are not trusted."""
+    is_own_branch: bool = False
 
 
 class Expiring(Struct, rename=wire_name):
@@ -103,6 +105,7 @@ async def collect(
         (tokens and tokens.tokens) or (),
         is_complete,
         is_branch=datacenter in client.branches,
+        is_own_branch=bool(client.unasked),
     )
     if found.is_branch:
         await compute(_check_branch, datacenter, found)
@@ -181,10 +184,13 @@ def _rotation(
     return RootRotation(name, root, follows, len(leaves), len(renewed), done)
 
 
-def _problem(row: Expiring) -> FindingRow:
+def _problem(row: Expiring, branch: str) -> FindingRow:
+    """`branch` is empty unless a branch has reported the row."""
     cause = held.expiry_cause(row.kind, row.issuer)
+    if branch and row.kind == held.MESH_ROOT:
+        cause = held.branch_root_cause(has_expired=row.status == "expired")
     reason = f"{row.name} is valid from {row.valid_from:%F %R} to {row.valid_until:%F %R} UTC."
-    remedy = cause.remedy_for()
+    remedy = cause.remedy_for(datacenter=branch)
     if row.status == "not-yet-valid":
         remedy = investigate("compare the clocks") + provided("they are right", remedy)
     severity = None if row.status == "ends-soon" else Severity.CRITICAL
@@ -198,12 +204,15 @@ class _Table:
     def __init__(self, now: datetime) -> None:
         self._now = now
         self._is_in_branch = False
+        self._branch = ""
+        """The datacenter that is being added, if it is a branch."""
         self._rows: dict[str, tuple[held.HeldCertificate, Expiring]] = {}
         self._signers: dict[str, Expiring] = {}
         """CAs by their key, and by their name for certificates that name no key."""
 
     def add_datacenter(self, datacenter: str, found: DatacenterCertificates) -> None:
         self._is_in_branch = found.is_branch
+        self._branch = datacenter if found.is_branch or found.is_own_branch else ""
         signer = next((ca for ca in found.authorities if ca.key == found.signing_key), None)
         for authority in found.authorities:
             self._add(datacenter, authority, is_used=authority in (found.authorities[0], signer))
@@ -238,10 +247,10 @@ class _Table:
             row.status = "ok"
             if watch.Certificate("", found.name, begins, ends).ends_soon(self._now):
                 row.status = "expired" if ends <= self._now else "ends-soon"
-                row.problem = _problem(row)
+                row.problem = _problem(row, self._branch)
             elif self._now < begins and found.kind != held.TOKEN:
                 row.status = "not-yet-valid"
-                row.problem = _problem(row)
+                row.problem = _problem(row, self._branch)
         return row
 
     def rows(self) -> list[Expiring]:

@@ -136,6 +136,8 @@ class SiteCollector:
         if result.error:
             reason = f"{name} did not report its findings: {result.error}"
             return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=look_there(name))
+        if obstacle := self._parts.reporter.obstacle(name):
+            return obstacle
         roles = context.membership.roles
         if name in roles.often_offline:
             return routes.OFFLINE.found(

@@ -68,7 +68,9 @@ class OwnSite:
             Metrics(), settings=context.config.telemetry.certificate
         )
         self._certificates.uses += agent_certificate(parts.tls)
-        self._certificates.uses += mesh_certificates(context.config.identity, context.store.connect)
+        self._certificates.uses += mesh_certificates(
+            context.config.identity, context.store.connect, lambda: context.is_branch
+        )
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
         self._summary = SiteReport()
         self._summarised: object = None

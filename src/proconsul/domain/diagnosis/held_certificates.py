@@ -15,6 +15,7 @@ import msgspec
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.causes import certificates as causes
+from proconsul.domain.diagnosis.causes.routes import BRANCH_ROOT_EXPIRED
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
 
 QUERY = "proconsul:certificates"
@@ -108,6 +109,11 @@ def expiry_cause(kind: str, issuer: str) -> Cause:
         MESH_INTERMEDIATE: causes.INTERMEDIATE_EXPIRES,
         TOKEN: causes.TOKEN_EXPIRES,
     }.get(kind, causes.FILE_EXPIRES)
+
+
+def branch_root_cause(*, has_expired: bool) -> Cause:
+    """Returns the cause for a branch's own root, which only that branch can replace."""
+    return BRANCH_ROOT_EXPIRED if has_expired else causes.BRANCH_ROOT_EXPIRES
 
 
 class CertificateRow(ReportRecord, frozen=True):

@@ -6,12 +6,13 @@ of them, so that reports can show it once. The name consists of the kind of comp
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.catalog import route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import Action, look_there
 from proconsul.federation.status.failures import Failure, ProbeT
@@ -19,6 +20,7 @@ from proconsul.federation.status.status_report import DatacenterRow
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.printable import plain_name, plain_text
 
+_WITHOUT_TUNNEL = routes.NO_TUNNEL.code, routes.TUNNELS_UNCERTIFIED.code, routes.OFFLINE.code
 OFFERED_MAX = 8
 ISOLATING_MIN = 6
 """If at least this many links are silent and none works, the fault is taken to be at our end."""
@@ -80,6 +82,30 @@ def blame_branch(failure: Failure, branch: str) -> Failure:
         offered=tuple(map(plain_name, failure.offered[:OFFERED_MAX])),
         fault=f"{cause.component}/{branch}",
     )
+
+
+def with_obstacle(row: DatacenterRow, obstacle: Callable[[str], Finding | None]) -> DatacenterRow:
+    """Returns the row with the cause that `obstacle` knows for a site, in place of its missing tunnels."""
+
+    def blamed(probe: ProbeT) -> ProbeT:
+        site = probe.fault.partition("/")[2] or row.datacenter
+        if probe.cause not in _WITHOUT_TUNNEL or not (finding := obstacle(site)):
+            return probe
+        cause = route_cause_named(finding.cause.code)
+        failure = Failure.at(DialStage.SNI, cause, finding.reason, finding.remedy)
+        return replace(failure.describe(probe), fault=finding.fault)
+
+    new = replace(
+        blamed(row),
+        servers=tuple(map(blamed, row.servers)),
+        gateways=tuple(map(blamed, row.gateways)),
+        problems=tuple(map(blamed, row.problems)),
+    )
+    if row.offline:
+        return new if new == row else replace(new, cut_by=(new.fault,), offline=False)
+    pairs = zip((row, *row.problems), (new, *new.problems), strict=True)
+    faults = {before.fault: after.fault for before, after in pairs}
+    return replace(new, cut_by=tuple(faults.get(fault, fault) for fault in row.cut_by))
 
 
 def with_isolation(rows: Sequence[DatacenterRow], here: str) -> Sequence[DatacenterRow]:

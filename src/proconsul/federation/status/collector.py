@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.history import STRANGERS_MAX
-from proconsul.federation.status.blame import with_isolation
+from proconsul.federation.status.blame import with_isolation, with_obstacle
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
@@ -120,6 +120,7 @@ class _ProbeRound:
             for probed in self._hubs_probed.values():
                 await probed.wait()
             row = part.offline_row() if is_away else await part.report(self._home, self._relays)
+        row = with_obstacle(row, server.obstacle)
         seen_s = 0.0 if row.reachable else server.last_seen.get(name, 0.0)
         return replace(row, last_seen=rfc3339(seen_s))
 

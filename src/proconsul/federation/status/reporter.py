@@ -29,6 +29,7 @@ from proconsul.federation.primary.following import RETRY_S, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage, neighbours
+from proconsul.federation.status.obstacles import TunnelObstacles
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -75,6 +76,7 @@ class StatusReporter:
         last_seen: Mapping[str, float],
         has_called_since: Callable[[str, float], bool],
     ) -> None:
+        self.obstacles = TunnelObstacles(context, last_seen, has_called_since)
         self._has_called_since = has_called_since
         self._unresponsive = unresponsive
         self._last_seen = last_seen
@@ -153,6 +155,15 @@ class StatusReporter:
         silence_s = context.unix_ns() / 1e9 - seen_s
         now = asyncio.get_running_loop().time()
         return None if self._has_called_since(name, now - silence_s) else seen_s
+
+    def obstacle(self, name: str) -> Finding | None:
+        """Returns why an outbound-only site cannot open tunnels, if our own records show that."""
+        if name not in self._context.membership.roles.outbound_only:
+            return None
+        # A site that is away may have replaced its root meanwhile.
+        is_away = self.silent_since(name) is not None
+        expired = None if is_away else self.obstacles.root_expired(name)
+        return self.obstacles.relay_moved(name) or expired
 
     @cached_property
     def _inspector(self) -> Inspector:
@@ -236,6 +247,7 @@ class StatusReporter:
             often_offline=context.membership.roles.often_offline,
             unresponsive=self._unresponsive(),
             last_seen=self._last_seen,
+            obstacle=self.obstacle,
             silent_since=self.silent_since,
         )
 

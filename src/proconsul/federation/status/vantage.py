@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status.reports import Beliefs
@@ -80,6 +81,8 @@ class Vantage:
     """Returns those of the given datacenters for which the report has a row."""
     outbound_only: frozenset[str] = frozenset()
     often_offline: frozenset[str] = frozenset()
+    obstacle: Callable[[str], Finding | None] = lambda _name: None
+    """Returns why an outbound-only site cannot open tunnels, if that is known without a probe."""
     unresponsive: Collection[str] = ()
     """The neighbours that have not answered the history's last ping."""
     last_seen: Mapping[str, float] = field(default_factory=dict)

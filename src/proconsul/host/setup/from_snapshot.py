@@ -55,10 +55,13 @@ from proconsul.host.setup.survivors import (
 from proconsul.host.texts import SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
+from proconsul.rpc.policy import RECOVERY_WAIT_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
+from proconsul.util.listing import some_names
+from proconsul.util.printable import plain_name
 from proconsul.wire.raft import RaftPeer, Suffrage
 
 
@@ -116,6 +119,7 @@ class Rebuild:
         if record.roles.is_branch(spec.datacenter):
             awaited -= record.roles.branches
         self._amend(record, keys, sorted(awaited))
+        self._warn_of_new_address(record)
         return self._credentials(identity, keys, enrolled)
 
     def _write_state(self, record: Membership) -> None:
@@ -225,8 +229,10 @@ class Rebuild:
         search = self._search(identity)
         found = asyncio.run(search.ask(self._routes(record), Membership()))
         reached = {spec.datacenter, *(row.route.datacenter for row in found)}
+        # No route to these can work before a gateway of ours runs, and they have dialled it.
+        expected = record.roles.outbound_only if self._is_relay(record) else frozenset()
         for route, reason in sorted(search.failures.items()):
-            if route.datacenter not in reached:
+            if route.datacenter not in reached | expected:
                 self._report(f"==> Did not reach {route.describe()}: {reason}")
         found = distrust_branches(found, record, spec.datacenter)
         refusing = {row.route.datacenter for row in found if row.is_branch and not row.record}
@@ -327,5 +333,34 @@ class Rebuild:
         saved.apply(restore.metadata_commands(rows, saved.store))
         if awaited:
             self._report(
-                f"==> The server will wait briefly for {', '.join(awaited)}: start a gateway now"
+                f"==> After its start, the server waits up to {RECOVERY_WAIT_S:g} s for news from"
+                f" {some_names(awaited)}"
+                + (
+                    ""
+                    if self._spec.wan_address
+                    else f": start a gateway of {self._spec.datacenter} now"
+                )
+            )
+
+    def _is_relay(self, record: Membership) -> bool:
+        return self._spec.datacenter in record.roles.topology.relays
+
+    def _warn_of_new_address(self, record: Membership) -> None:
+        """Outbound-only sites cannot be told of a new address, unless they have another relay."""
+        spec = self._spec
+        former = self._saved.gateways(record, spec.datacenter, wan=True)
+        sites = sorted(record.roles.outbound_only)
+        is_only_relay = record.roles.topology.relays == (spec.datacenter,)
+        if (
+            sites
+            and is_only_relay
+            and former
+            and spec.wan_address
+            and spec.wan_address not in former
+        ):
+            self._report(
+                f"==> Warning: {some_names(sites)} can only dial"
+                f" {' or '.join(plain_name(host_port(address)) for address in former)}. If no gateway is"
+                f' there any more, put `primary_gateways = ["{host_port(spec.wan_address)}"]` into'
+                " local.hcl on their servers, and run `systemctl reload proconsul` there"
             )

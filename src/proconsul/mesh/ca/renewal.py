@@ -81,7 +81,7 @@ class RootRenewal:
             if left_s > 0 or not is_expected:
                 log.error(
                     "the CA's root %s: correct this server's clock or, if that is right, rotate"
-                    " the root with `proconsul connect ca set-config`: root=%s",
+                    " the root with `proconsul connect ca rotate`: root=%s",
                     fault,
                     root.id,
                 )

@@ -34,6 +34,7 @@ OWN_CAUSES = {
     for cause in (
         *declared_in(vars(storage)),
         *maintenance.PLANNED,
+        certificates.BRANCH_ROOT_EXPIRES,
         certificates.EXPIRES,
         health.BRANCH_OBSTACLE,
         health.LEAF_INVALID,
@@ -49,6 +50,7 @@ OWN_CAUSES = {
         replication.FAILS,
         replication.KEYS_CONFLICT,
         replication.KEYS_DIVERGED,
+        routes.BRANCH_ROOT_EXPIRED,
         routes.CLOCK_SKEW,
         routes.DETOUR,
         routes.NO_LEADER,

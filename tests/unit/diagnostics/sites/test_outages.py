@@ -145,4 +145,6 @@ def test_the_remedies_that_a_branch_can_select_concern_only_itself() -> None:
         for step in cause.remedy_for(datacenter="shop", node="box"):
             is_local = step.datacenter == "shop" or step.action in (Action.WAIT, Action.INVESTIGATE)
             assert is_local or step.argv[-1] == "shop/box", cause
-            assert not re.search("rotate|keyring|promote|restore shop", step.what), cause
+            # On the branch's own server, `connect ca rotate` replaces only the root of that branch.
+            shared = "(?<!connect ca )rotate|keyring|promote|restore shop"
+            assert not re.search(shared, step.what), cause

@@ -115,6 +115,7 @@ class Looker:
             "unresponsive": (),
             "last_seen": {},
             "silent_since": lambda _: None,
+            "obstacle": lambda _: None,
             "send": None,
             "is_quiet": False,
             "beliefs": lambda: Beliefs(self.datacenter, self.node, self.primary_datacenter),

@@ -162,8 +162,7 @@ AUTHORITY_EXPIRED = Cause(
     Component.CERTIFICATE,
     Severity.CRITICAL,
     "The root or the signing certificate of the mesh has expired.",
-    investigate("replace an expired root with `proconsul connect ca set-config`")
-    + _CHECK_SECONDARY,
+    investigate("replace an expired root with `proconsul connect ca rotate`") + _CHECK_SECONDARY,
 )
 TRUST_DOMAINS_DIFFER = Cause(
     "trust-domains-differ",

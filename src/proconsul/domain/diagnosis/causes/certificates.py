@@ -7,13 +7,17 @@ critical once it has expired.
 from __future__ import annotations
 
 from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
     Cause,
     Component,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
     investigate,
+    run,
 )
+
+ROTATE_ROOT = "connect", "ca", "rotate"
 
 EXPIRES = Cause(
     "certificate-expires",
@@ -55,7 +59,14 @@ MESH_ROOT_EXPIRES = Cause(
     Component.CERTIFICATE,
     Severity.WARNING,
     "The mesh's root expires soon, or has expired.",
-    investigate("rotate it with `proconsul connect ca set-config` in the primary datacenter"),
+    run("", *ROTATE_ROOT),
+)
+BRANCH_ROOT_EXPIRES = Cause(
+    "branch-root-expires",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A branch's own root for the mesh expires soon. A rotation in the primary does not replace it.",
+    run(DATACENTER, *ROTATE_ROOT),
 )
 INTERMEDIATE_EXPIRES = Cause(
     "mesh-intermediate-expires",

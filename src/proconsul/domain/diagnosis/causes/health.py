@@ -7,7 +7,7 @@ machines try a new connection and their tokens.
 from __future__ import annotations
 
 from proconsul.compat.releases import BASELINE_VERSION
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import certificates, routes
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
@@ -55,10 +55,10 @@ AUTHORITY_INVALID = Cause(
         *wait("an intermediate is replaced automatically"),
         *provided(
             "the root stays invalid",
-            investigate("rotate it with `proconsul connect ca set-config` in the primary"),
+            run("{owner}", *certificates.ROTATE_ROOT),
         ),
     ),
-    follows_from=(routes.CLOCK_SKEW,),
+    follows_from=(routes.CLOCK_SKEW, routes.BRANCH_ROOT_EXPIRED),
 )
 BRANCH_OBSTACLE = Cause(
     "branch-obstacle",

@@ -6,7 +6,7 @@ warning while calls get around it, and critical otherwise.
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.causes import handshakes, storage
+from proconsul.domain.diagnosis.causes import certificates, handshakes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
@@ -199,6 +199,31 @@ REMOTE_GATEWAY_UNREACHABLE = RouteCause(
     "Our gateway works, but those of the other datacenter do not respond.",
     investigate("start them, correct their WAN address, or open the firewall"),
     part="gateway",
+)
+RELAY_MOVED = RouteCause(
+    "relay-moved",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The only relay has a new address, and an outbound-only site knows only the former one.",
+    investigate(
+        "on every server of {sites}, put `primary_gateways = {addresses}` into local.hcl, and run"
+        " `systemctl reload proconsul`"
+    )
+    + provided(
+        "you can get {former} back",
+        investigate("give it to a gateway of {relay} instead, and the sites return by themselves"),
+    ),
+    side=Side.SOURCE,
+    part="address",
+)
+BRANCH_ROOT_EXPIRED = RouteCause(
+    "branch-root-expired",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "A branch's own root for the mesh has expired, so its services and its tunnels are refused.",
+    certificates.BRANCH_ROOT_EXPIRES.remedy
+    + provided("that date has not passed", (Step(Action.SET_CLOCK, DATACENTER),)),
+    part="certificate",
 )
 NO_TUNNEL = RouteCause(
     "no-tunnel",

@@ -220,6 +220,7 @@ class Inspector:
                 yield health.AUTHORITY_INVALID.found(
                     f"the mesh's {kind} in {name} {fault}, so calls of its services fail",
                     datacenter=name,
+                    values={"owner": name if context.is_branch else context.primary.datacenter},
                 )
 
     async def _machines(self, is_quiet: bool) -> list[Finding]:
