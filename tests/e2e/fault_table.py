@@ -256,7 +256,11 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
     is_only_a_service = report.get("Services") and not any(
         row.get("Cause") or row["Problems"] or row["Findings"] for row in report["Datacenters"]
     )
-    if report.get("Healthy") or is_only_a_service or OK in (report.get("State"), report.get("Verdict")):
+    if (
+        report.get("Healthy")
+        or is_only_a_service
+        or OK in (report.get("State"), report.get("Verdict"))
+    ):
         return {OK}
     if len(causes := report.get("Causes", ())) > 1:
         return {

@@ -6,7 +6,7 @@ warning while calls get around it, and critical otherwise.
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.causes import enrolment, handshakes, storage
+from proconsul.domain.diagnosis.causes import certificates, enrolment, handshakes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
@@ -201,6 +201,31 @@ REMOTE_GATEWAY_UNREACHABLE = RouteCause(
     follows_from=(enrolment.REFUSED,),
     part="gateway",
 )
+RELAY_MOVED = RouteCause(
+    "relay-moved",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The only relay has a new address, and an outbound-only site knows only the former one.",
+    investigate(
+        "on every server of {sites}, put `primary_gateways = {addresses}` into local.hcl, and run"
+        " `systemctl reload proconsul`"
+    )
+    + provided(
+        "you can get {former} back",
+        investigate("give it to a gateway of {relay} instead, and the sites return by themselves"),
+    ),
+    side=Side.SOURCE,
+    part="address",
+)
+BRANCH_ROOT_EXPIRED = RouteCause(
+    "branch-root-expired",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "A branch's own root for the mesh has expired, so its services and its tunnels are refused.",
+    certificates.BRANCH_ROOT_EXPIRES.remedy
+    + provided("that date has not passed", (Step(Action.SET_CLOCK, DATACENTER),)),
+    part="certificate",
+)
 NO_TUNNEL = RouteCause(
     "no-tunnel",
     Component.GATEWAY,
@@ -354,6 +379,8 @@ RPC = RouteCause(
     investigate("look at the server's log"),
 )
 
+SILENCES = REMOTE_GATEWAY_UNREACHABLE.code, NO_TUNNEL.code
+"""The codes with which probes fail if nothing comes back from the other datacenter."""
 CUTS = tuple(
     cause
     for cause in (*declared_in(globals()), *handshakes.ALL)
