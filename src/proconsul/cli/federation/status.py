@@ -307,9 +307,8 @@ def _members(row: DatacenterRow) -> Iterator[str]:
         state = "answers" if server.reachable else f"{server.hop} failed"
         place = f" at {server.address}" if server.address else ""
         lines.append(f"  server {server.node}{place}: {server.status}, {state}")
-    for gateway in row.gateways:
-        if gateway.reason not in ("", row.reason):
-            lines.append(f"  gateway {gateway.address}: {printable(gateway.reason)}")
+    failed = (gateway for gateway in row.gateways if gateway.reason not in ("", row.reason))
+    lines += (f"  gateway {gateway.address}: {printable(gateway.reason)}" for gateway in failed)
     lines += (f"  gateway {g.address} is not used: {g.reason}" for g in row.unusable_gateways)
     if lines:
         yield f"\nProbes of {row.datacenter}:"

@@ -26,7 +26,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     from proconsul.diagnostics.explanation.facts import Dial, MeshCall
 
     datacenter = api.datacenter(req)
-    places = [req.first(name) for name in ("upstream-dc", "peer", "source-peer")]
+    places = req.first("upstream-dc"), req.first("peer"), req.first("source-peer")
     call = MeshCall(req.first("source"), req.first("destination"), datacenter, *places)
     if sum(map(bool, places)) > 1:
         raise refused("give only one of ?upstream-dc=, ?peer= and ?source-peer=")
