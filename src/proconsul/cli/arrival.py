@@ -37,6 +37,7 @@ RESPONSE_S = 5.0
 POLL_S = 1.0
 NAMES_MAX = 3
 REASON_CHARS_MAX = 100
+_OTHER_HISTORY = "the primary was changed, recovered or restored. Check that it has the change."
 
 Report: TypeAlias = dict[str, Any]
 """The JSON of an `ArrivalReport`. If there is none, it has only an `Error`."""
@@ -135,7 +136,7 @@ def conclude_repeatable(
 
 
 def _report_in(document: dict[str, Any]) -> Report:
-    """Returns the response's `Arrival`. That of 0.3.0 has none, but lists names. Remove that in 0.5.0."""
+    """Returns the response's `Arrival`. That of 0.3.0 has none, but lists names. Remove in 0.5.0."""
     if report := document.get("Arrival"):
         return dict(report)
     names = [*document["Unconfirmed"], *document.get("Offline", ())]
@@ -146,7 +147,10 @@ def _exit_status(parsed: Parsed, report: Report) -> int:
     """Returns `NOT_ARRIVED`, and says why, if `-wait` is given and a site has not confirmed. Else 0."""
     if not is_demanded(parsed) or not (report.get("Error") or report["Pending"]):
         return 0
-    err("Error: The change was made and stays in force, but not all sites have confirmed it.")
+    if report.get("Error"):
+        err("Error: The change was made, but it is unknown whether all sites have it.")
+    else:
+        err("Error: The change was made and stays in force, but not all sites have confirmed it.")
     return NOT_ARRIVED
 
 
@@ -186,8 +190,8 @@ def _is_awaited(parsed: Parsed, report: Report) -> bool:
 def _query(parsed: Parsed, client: Client, kind: str) -> Report:
     """Asks the primary, also across a change of its leader. It raises nothing, since the write has succeeded.
 
-    The first request is short even with `-wait`. Its `History` is the baseline by which a later response
-    reveals a promotion or a recovery, either of which may have lost the write.
+    The first request does not wait. Its `History` is the baseline by which a later response reveals a
+    promotion, a recovery or a restore, any of which may have lost the write.
     """
     from proconsul.client import ApiError
     from proconsul.domain.errors import AclNotFoundError
@@ -196,8 +200,8 @@ def _query(parsed: Parsed, client: Client, kind: str) -> Report:
     deadline = time.monotonic() + parsed.given.get("wait", DEFAULT_WAIT_S)
     report: Report | None = None
     while True:
-        left_s = max(deadline - time.monotonic(), 0)
-        wait_s = left_s if report else min(left_s, DEFAULT_WAIT_S)
+        is_first = report is None
+        wait_s = 0 if is_first else max(deadline - time.monotonic(), 0)
         try:
             latest = _request_report(client, kind, wait_s, awaits_all=is_strict)
         except ApiError as error:
@@ -209,12 +213,12 @@ def _query(parsed: Parsed, client: Client, kind: str) -> Report:
                 return report or _without_report(client, error, is_strict=is_strict)
         else:
             if report and report["History"] != latest["History"]:
-                return {
-                    "Error": "the primary was changed or recovered. Check that it has the change"
-                }
+                return {"Error": _OTHER_HISTORY}
             report = latest
             if not _is_awaited(parsed, report) or time.monotonic() >= deadline:
                 return report
+            if is_first:
+                continue
         time.sleep(min(POLL_S, max(deadline - time.monotonic(), 0)))
 
 

@@ -111,6 +111,8 @@ class ServerContext:
         self.datacenter = config.identity.datacenter
         self.store = store
         """The replicated state. It is the same object for as long as the server lives."""
+        self.restores = 0
+        """How often this server has replaced the state by a snapshot, as the leader."""
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.rng = random.SystemRandom()
         self.blocking_limits = config.blocking

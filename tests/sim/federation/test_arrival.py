@@ -185,3 +185,26 @@ def test_the_wait_outlasts_the_leader_of_the_primary(federation: Federation) -> 
     federation.until(command.done)
     assert command.result().output.endswith(EVERYWHERE)
     assert "web" in _sources(t1)
+
+
+@pytest.mark.parametrize("after_s", [1, 10])
+@starts_from(hub_and_branch)
+def test_a_change_that_a_restore_has_undone_does_not_count_as_arrived(
+    federation: Federation, after_s: float
+) -> None:
+    s1, _ = federation.machines.values()
+    s1.run("intention create -wait 30s thief bank")
+    snapshot = federation.snapshot("dc1")
+    federation.cut_link("dc1", "dc2")
+    words = ["intention", "delete", "-wait", "3m", "thief", "bank"]
+    command = s1.spawn(run_command(words, federation.token))
+    federation.sleep(after_s)
+    s1.run(f"snapshot restore {snapshot}")
+    federation.heal()
+    federation.until(command.done)
+
+    result = command.result()
+    assert "thief" in _sources(s1)
+    assert result.status == 2
+    assert "Check that it has the change" in result.output
+    assert "stays in force" not in result.output

@@ -260,7 +260,7 @@ class FederationOperations(ApiGroup[ClientT]):
         Send it after a write to learn where that change is. `Sites` counts all datacenters, and
         `Pending` lists those whose servers have not confirmed it. An `Unknown` one may have it
         nevertheless, and waiting does not help for a `Final` one. If `History` differs between two
-        responses, the primary was changed or recovered, and may have lost the write.
+        responses, the primary was changed, recovered or restored, and may have lost the write.
 
         Args:
             kind: One of `config-entries`, `intentions`, `acl-policies`, `acl-roles`, `acl-tokens`,

@@ -43,4 +43,7 @@ class ArrivalReport(GoStruct, frozen=True):
     pending: tuple[PendingSite, ...] = ()
     """Sorted by name, with the often offline datacenters last."""
     history: str = ""
-    """Changes with each promotion and each recovery of the primary, which may lose earlier writes."""
+    """Changes with each promotion, recovery and restore of the primary, which may lose earlier writes.
+
+    Only the leader that has made a restore knows of it, so this changes again when that one steps down.
+    """

@@ -102,6 +102,8 @@ class _Arrivals:
                 not site.final and (awaits_all or not site.stalled) for site in pending
             )
             if not is_awaited or clock() >= deadline:
+                # A restore in progress must be counted first.
+                await self._context.consistent_read()
                 return self._sites.report(len(others), pending)
             lacking = [site.datacenter for site in pending]
             await self._publisher.progressed.wait(min(RECHECK_S, deadline - clock()))

@@ -60,11 +60,12 @@ class SiteRoster:
 
     def report(self, others: int, pending: Iterable[PendingSite]) -> ArrivalReport:
         """Returns the report on a change that this datacenter has, given the number of the others."""
-        roles = self._context.membership.roles
+        context = self._context
+        roles = context.membership.roles
         ordered = sorted(
             pending, key=lambda site: (site.datacenter in roles.often_offline, site.datacenter)
         )
-        history = f"{roles.latest.epoch}/{self._context.recovered_ms}"
+        history = f"{roles.latest.epoch}/{context.recovered_ms}/{context.restores}"
         return ArrivalReport(others + 1, tuple(ordered), history)
 
     def report_calls(self, failures: Mapping[str, Refusal | None]) -> ArrivalReport:

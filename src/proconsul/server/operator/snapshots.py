@@ -103,8 +103,6 @@ class Snapshots:
         self._to_branches = SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
         self._scratch = WorkerPool("snapshot-scratch", SAVES_MAX, calls_max=SAVES_MAX)
-        self.restores = 0
-        """How often this server has replaced the state as the leader."""
 
     async def serve(self, stream: PushStream) -> None:
         """Answers the one request of a snapshot connection."""
@@ -305,7 +303,7 @@ class Snapshots:
         except ProconsulError as error:
             log.error("failed to restore snapshot: id=%s: %s", meta.id, error)
             raise errors.RestoreError(str(error)) from error
-        self.restores += 1
+        context.restores += 1
         after = StoredTokens.live(context.store).copy()
         if failure is None:
             log.info("restored snapshot: id=%s index=%d", meta.id, meta.index)

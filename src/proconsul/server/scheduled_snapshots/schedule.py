@@ -171,8 +171,8 @@ class ScheduledSnapshots:
         self._state = self._current()
         self._protection = self._current_protection()
         self._term = self._raft.stats()["term"]
-        if self._restores != self._snapshots.restores:
-            self._restores = self._snapshots.restores
+        if self._restores != self._context.restores:
+            self._restores = self._context.restores
             self._state = replace(self._state, is_restored=True)
         self._retry_at = 0.0
         clock = asyncio.get_running_loop().time

@@ -208,8 +208,8 @@ OPERATIONS = (
             "after a write to learn [where that change is](../how-to/federation.md#see-where-a-change-is). "
             "`Sites` counts all datacenters, and `Pending` lists those whose servers have not confirmed it. "
             "An `Unknown` one may have it nevertheless, and waiting does not help for a `Final` one. If "
-            "`History` differs between two responses, the primary was changed or recovered, and may have "
-            "lost the write."
+            "`History` differs between two responses, the primary was changed, recovered or restored, and "
+            "may have lost the write."
         ),
         needs=[],
         acl_note=(
