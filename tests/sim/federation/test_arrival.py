@@ -15,6 +15,7 @@ from tests.sim.federation.layouts import (
     hub_and_branch,
     one_server,
     starts_from,
+    two_datacenters,
 )
 from tests.support.issuer_support import public_pem
 from tests.support.simulation.commands import run_command
@@ -208,3 +209,22 @@ def test_a_change_that_a_restore_has_undone_does_not_count_as_arrived(
     assert result.status == 2
     assert "Check that it has the change" in result.output
     assert "stays in force" not in result.output
+
+
+@starts_from(two_datacenters)
+def test_an_undo_has_not_arrived_in_a_site_that_may_still_commit_the_edit(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("intention create -wait 30s web db")
+    federation.sleep(1)
+    t1.pause()
+    s1.run("intention create thief bank")
+    federation.sleep(1)
+
+    undone = s1.try_run("intention delete -wait 2s thief bank")
+    assert (undone.status, "Not yet: dc2" in undone.output) == (2, True)
+
+    t1.resume()
+    report = s1.get("/v1/operator/federation/arrival?kind=intentions&wait=30s")
+    assert (report["Pending"], _sources(t1)) == ([], {"web"})
