@@ -194,8 +194,8 @@ def test_a_branch_follows_a_hub_of_either_release_with_either_release(tmp_path: 
     def check_changes(name: str) -> None:
         """Creates, updates and deletes a row of each kind."""
         started = time.monotonic()
-        for value, action in (("one", "allow"), ("two", "deny")):
-            entry = json.dumps({"Kind": "service-defaults", "Name": name, "Meta": {"v": value}})
+        for value, action in (("http", "allow"), ("grpc", "deny")):
+            entry = json.dumps({"Kind": "service-defaults", "Name": name, "Protocol": value})
             hub.until(f"echo '{entry}' | proconsul config write -")
             hub.run(f"proconsul intention create -replace -{action} {name} api")
             hub.run(f"proconsul kv put prices/{name} {value}")

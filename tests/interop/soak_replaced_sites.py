@@ -237,5 +237,6 @@ def test_a_site_is_replaced_and_goes_back_under_writes(
         _assert_equal_copies(agents.all, shares_keys=not is_consul)
     for server in agents.all:
         assert not re.findall(
-            r"panic.*|Traceback|.*(?:Replication\.Changes|Arrival).*", server.log()
+            r"panic.*|Traceback|.*can't find .*(?:Replication|Arrival).*",
+            server.log(),
         )

@@ -119,21 +119,40 @@ def test_a_weak_token_can_wait_but_learns_no_names(federation: Federation) -> No
     )
 
 
+def _log_in(server: Machine, locality: str) -> str:
+    """Creates the auth method `ci`, and returns the secret of a login."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
+    method = {"Name": "ci", "Type": "jwt", "TokenLocality": locality, "Config": config}
+    server.put("/v1/acl/auth-method", method)
+    server.put(
+        "/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"}
+    )
+    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
+    login = server.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
+    return str(json.loads(login.body)["SecretID"])
+
+
 @starts_from(client_in_secondary)
 def test_a_token_can_wait_for_its_own_logout(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()
-    key = ec.generate_private_key(ec.SECP256R1())
-    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
-    method = {"Name": "ci", "Type": "jwt", "TokenLocality": "global", "Config": config}
-    s1.put("/v1/acl/auth-method", method)
-    s1.put("/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"})
-    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
-    login = s1.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
-    secret = json.loads(login.body)["SecretID"]
+    secret = _log_in(s1, "global")
     federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
 
     assert s1.run("logout -wait 30s", token=secret) == EVERYWHERE
     assert not t1.http("GET", "/v1/acl/token/self", token=secret)
+
+
+@starts_from(two_datacenters)
+def test_the_deletion_of_an_auth_method_waits_for_its_global_tokens(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    secret = _log_in(s1, "global")
+    federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
+    assert s1.run("acl auth-method delete -wait 2m -name ci").endswith(EVERYWHERE)
+    assert not t1.http("GET", "/v1/acl/token/self", token=secret)
+
+    _log_in(s1, "local")
+    assert "Nothing to wait for" in s1.run("acl auth-method delete -wait 2m -name ci")
 
 
 @starts_from(client_in_secondary)

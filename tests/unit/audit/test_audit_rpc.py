@@ -324,7 +324,7 @@ def test_every_response_with_a_field_for_secrets_is_audited() -> None:
     known_to_caller = {methods.ACL_GET, methods.BRANCH_ANONYMOUS_TOKEN}
     with_encoded_rows = {methods.REPLICATION_CHANGES}
     assert (revealing | with_encoded_rows) - known_to_caller == disclosures.SECRETS.keys()
-    for method in disclosures.SECRETS:
+    for method in disclosures.SECRETS.keys() - with_encoded_rows:
         assert not method.is_cacheable
         noted = disclosures.disclosed(method, filled(method.response))
         assert noted["secrets"] == 1

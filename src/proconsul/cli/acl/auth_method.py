@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
-from proconsul.client import calls
+from proconsul.client import Client, calls
 from proconsul.client.models import (
     ACLAuthMethod,
     ACLAuthMethodListStub,
@@ -172,10 +173,26 @@ def update(parsed: Parsed) -> None:
     _write(parsed, base, f"Error updating auth method {go_quote(old.name)}")
 
 
-@command(_NAME, *NAMESPACED_FLAGS)
-def delete(parsed: Parsed) -> None:
+@command(_NAME, arrival.WAIT_FLAG, *NAMESPACED_FLAGS)
+def delete(parsed: Parsed) -> int:
     """Deletes an auth method with its binding rules and all tokens that it has issued.
 
     $ proconsul acl auth-method delete -name ci
     """
-    s.delete(connect(parsed).acl.delete_auth_method, "auth method", _name(parsed))
+    name = _name(parsed)
+    client = connect(parsed)
+    is_local = arrival.is_demanded(parsed) and _has_only_local_tokens(client, name)
+    s.delete(client.acl.delete_auth_method, "auth method", name)
+    return arrival.await_on_request(parsed, client, None if is_local else arrival.TOKENS)
+
+
+def _has_only_local_tokens(client: Client, name: str) -> bool:
+    """Returns True if the deletion of this auth method concerns no other datacenter."""
+    failure = f"Error reading auth method {go_quote(name)}"
+    method = s.attempt(client, calls.acl.auth_method(name), failure)
+    if method is None or method.token_locality == "global":
+        return False
+    # Its TokenLocality may have been global before.
+    return all(
+        token.local for token in s.attempt(client, calls.acl.tokens(authmethod=name), failure)
+    )

@@ -66,8 +66,11 @@ async def test_a_deletion_has_not_arrived_in_a_site_that_is_still_receiving_the_
         async with disconnected(pair):
             for number in range(40):
                 await write_policy(primary, f"p{number}", rules=LARGE_RULES)
-        await asyncio.sleep(1)
+        has_begun = asyncio.Event()
+        pair.on_response = lambda _, body: has_begun.set() if b"acl-policies/" in body else None
+        await has_begun.wait()
         primary.restore(before)
+        assert not pair.secondary.store.acl.stored_by_name(POLICIES, "p0")
         while not pair.secondary.store.acl.stored_by_name(POLICIES, "p0"):
             assert await progress(pair, RowKind.POLICIES) is SiteProgress.BEHIND
             await asyncio.sleep(0.01)
