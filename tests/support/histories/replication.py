@@ -160,7 +160,12 @@ class ReplicationChecks:
     def _advance(self, site: str, state: UnitState, position: _Position, index: int) -> _Position:
         rows = state.replicated(site)
         primaries = self._primaries[state.unit]
-        returned = [number for key, number in position.deleted.items() if key in rows]
+        # A token that has only left a branch's view, and has entered it again, was not deleted.
+        returned = [
+            number
+            for key, number in position.deleted.items()
+            if key in rows and not any(key in row.state.view(site) for row in primaries[number:])
+        ]
         start = min(position.earliest.get(row.datacenter, 0) for row in primaries)
         matches = dict(self._matches(site, state, start))
         reached: dict[str, int] = {}
