@@ -15,6 +15,7 @@ from tests.sim.federation.layouts import (
     hub_and_branch,
     one_server,
     starts_from,
+    two_datacenters,
 )
 from tests.support.issuer_support import public_pem
 from tests.support.simulation.commands import run_command
@@ -118,21 +119,40 @@ def test_a_weak_token_can_wait_but_learns_no_names(federation: Federation) -> No
     )
 
 
+def _log_in(server: Machine, locality: str) -> str:
+    """Creates the auth method `ci`, and returns the secret of a login."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
+    method = {"Name": "ci", "Type": "jwt", "TokenLocality": locality, "Config": config}
+    server.put("/v1/acl/auth-method", method)
+    server.put(
+        "/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"}
+    )
+    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
+    login = server.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
+    return str(json.loads(login.body)["SecretID"])
+
+
 @starts_from(client_in_secondary)
 def test_a_token_can_wait_for_its_own_logout(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()
-    key = ec.generate_private_key(ec.SECP256R1())
-    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
-    method = {"Name": "ci", "Type": "jwt", "TokenLocality": "global", "Config": config}
-    s1.put("/v1/acl/auth-method", method)
-    s1.put("/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"})
-    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
-    login = s1.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
-    secret = json.loads(login.body)["SecretID"]
+    secret = _log_in(s1, "global")
     federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
 
     assert s1.run("logout -wait 30s", token=secret) == EVERYWHERE
     assert not t1.http("GET", "/v1/acl/token/self", token=secret)
+
+
+@starts_from(two_datacenters)
+def test_the_deletion_of_an_auth_method_waits_for_its_global_tokens(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    secret = _log_in(s1, "global")
+    federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
+    assert s1.run("acl auth-method delete -wait 2m -name ci").endswith(EVERYWHERE)
+    assert not t1.http("GET", "/v1/acl/token/self", token=secret)
+
+    _log_in(s1, "local")
+    assert "Nothing to wait for" in s1.run("acl auth-method delete -wait 2m -name ci")
 
 
 @starts_from(client_in_secondary)
@@ -185,3 +205,45 @@ def test_the_wait_outlasts_the_leader_of_the_primary(federation: Federation) -> 
     federation.until(command.done)
     assert command.result().output.endswith(EVERYWHERE)
     assert "web" in _sources(t1)
+
+
+@pytest.mark.parametrize("after_s", [1, 10])
+@starts_from(hub_and_branch)
+def test_a_change_that_a_restore_has_undone_does_not_count_as_arrived(
+    federation: Federation, after_s: float
+) -> None:
+    s1, _ = federation.machines.values()
+    s1.run("intention create -wait 30s thief bank")
+    snapshot = federation.snapshot("dc1")
+    federation.cut_link("dc1", "dc2")
+    words = ["intention", "delete", "-wait", "3m", "thief", "bank"]
+    command = s1.spawn(run_command(words, federation.token))
+    federation.sleep(after_s)
+    s1.run(f"snapshot restore {snapshot}")
+    federation.heal()
+    federation.until(command.done)
+
+    result = command.result()
+    assert "thief" in _sources(s1)
+    assert result.status == 2
+    assert "Check that it has the change" in result.output
+    assert "stays in force" not in result.output
+
+
+@starts_from(two_datacenters)
+def test_an_undo_has_not_arrived_in_a_site_that_may_still_commit_the_edit(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("intention create -wait 30s web db")
+    federation.sleep(1)
+    t1.pause()
+    s1.run("intention create thief bank")
+    federation.sleep(1)
+
+    undone = s1.try_run("intention delete -wait 2s thief bank")
+    assert (undone.status, "Not yet: dc2" in undone.output) == (2, True)
+
+    t1.resume()
+    report = s1.get("/v1/operator/federation/arrival?kind=intentions&wait=30s")
+    assert (report["Pending"], _sources(t1)) == ([], {"web"})
