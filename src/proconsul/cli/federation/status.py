@@ -122,6 +122,7 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     others = [row for row in ranked if (row.root or row.finding) not in of_peers]
     yield from _findings(report, others, shows_all=shows_all)
     troubled = {finding.datacenter for finding, root in ranked if root is None}
+    troubled.update(row.datacenter for row in rows if row.unusable_gateways)
     for row in rows:
         if shows_all or (row.datacenter in troubled and _has_failed_member(row)):
             yield from _members(row)
