@@ -36,6 +36,7 @@ IDLE_FACTOR = 1.5
 """The fleet is idle again if it needs at most this multiple of its earlier CPU time."""
 STARVED_S = 1.9
 RUNNING_S = 0.1
+STATUSES = 5
 UPSTREAM_PORT = 5000
 _CHANGES = re.compile(
     r"^(\w+_manager\.(?:cluster|listener)_(?:added|modified|removed)"
@@ -110,6 +111,22 @@ class Fleet:
             f" {replaced} clusters of branches replaced",
             f"At most {IDLE_FACTOR * idle_cores:.2f} cores",
             cores <= IDLE_FACTOR * idle_cores,
+        )
+
+    def statuses(self) -> Figure:
+        """Runs `federation status` several times. The fleet works, so none of them may find a fault."""
+        green = 0
+        durations_s = []
+        for _ in range(STATUSES):
+            started = time.monotonic()
+            _, status = self.hub.shell.tries("proconsul federation status", RECOVERY_S)
+            green += status == 0
+            durations_s.append(time.monotonic() - started)
+        return Figure(
+            "`federation status` at the hub",
+            f"Green {green} times of {STATUSES}, after {min(durations_s):.0f} to {max(durations_s):.0f} s",
+            "Always green",
+            green == STATUSES,
         )
 
     def kill(self, unit: str) -> None:
@@ -233,6 +250,7 @@ def measure(branches: int, window_s: float, starved_s: float) -> Iterator[Figure
         fleet.wait()
         idle_cores = fleet.cores()
         yield Figure(f"The hub and {branches} idle branches", f"{idle_cores:.2f} cores")
+        yield fleet.statuses()
         for work, fault in (
             ("The hub's gateway is killed", partial(fleet.kill, "connect")),
             ("The hub's agent is killed", partial(fleet.kill, "agent")),

@@ -535,7 +535,7 @@ async def test_a_gateway_that_responds_although_its_check_fails(authority: TestA
         report = await w.looker.report()
         text = "\n".join(render(report))
         assert text.count(" 0 of 1 used ") == 2
-        assert text.count(" answers, but is not used ") == 1
+        assert text.count(" answers, but is not used ") == 2
         assert "is not used: critical check 'alive': dead" in text
         assert " work" not in text
         assert "start" not in text
