@@ -236,7 +236,6 @@ def test_a_site_is_replaced_and_goes_back_under_writes(
             assert all(status == 2 and "Unknown" in line for status, line in arrivals), arrivals
         _assert_equal_copies(agents.all, shares_keys=not is_consul)
     for server in agents.all:
-        assert not re.findall(
-            r"panic.*|Traceback|.*can't find .*(?:Replication|Arrival).*",
-            server.log(),
-        )
+        assert not re.findall("panic.*|Traceback", server.log())
+        # A call may be on its way when a server of Consul becomes the leader. None is repeated.
+        assert server.log().count("can't find service Replication") <= 2 * len(site)

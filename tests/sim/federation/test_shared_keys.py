@@ -13,6 +13,7 @@ from proconsul.compat.releases import OUTDATED
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.sync import ChangesRequest, KnownRows
 from proconsul.domain.kv import sharing
+from proconsul.federation.sync import replica
 from proconsul.rpc import methods
 from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
@@ -512,7 +513,10 @@ def test_a_prefix_beyond_the_limit_is_suspended_until_it_shrinks(federation: Fed
 @starts_from(hub_and_branch)
 def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> None:
     t1 = federation["t1"]
-    with mock.patch.object(Primary, "_capabilities", return_value=OUTDATED.capabilities.to_tag()):
+    with (
+        mock.patch.object(Primary, "_capabilities", return_value=OUTDATED.capabilities.to_tag()),
+        mock.patch.object(replica, "THIS_BUILD", OUTDATED),
+    ):
         t1.restart()
         federation.until(t1.is_ready)
         share_prices(federation)

@@ -189,6 +189,10 @@ class AclReader:
         # A newly confined datacenter is about to turn the tokens of its machines into local ones.
         if token is None or self._ledger.is_issued_here(token):
             return [whole, live]
+        # As in lists, the primary omits a token that has expired by its clock. If it doubts that clock, its
+        # reaper rewrites the token instead of deleting it, and does so again once the token is valid.
+        if self._serves_branches and token.is_expired(self._context.unix_ns()):
+            return [whole, live]
         created = live_value(token)
         value = encode(WithSecret(token.secret_id, Raw(_encoded(token) or b"")))
         whole = whole._replace(value=value)
