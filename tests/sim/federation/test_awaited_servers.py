@@ -73,7 +73,7 @@ def test_status_names_the_awaited_server_and_the_command_gives_it_up(
     assert "NOTE (data-set-aside): the server s1" in text(federation.until(s3.status))
     federation.until(lambda: s1.get("/v1/kv/?keys&stale") == ["early"])
     federation.until(lambda: gauge(s1, "raft.set_aside") == 1)
-    assert s3.agent.core.server.standing.lineage.describe() in text(s1.as_root("status"))
+    assert s3.agent.core.server.standing.lineage.describe() in s1.run("federation status -all")
     advice = s3.get("/v1/internal/federation/servers")["Advice"]
     assert "data-set-aside" in [row["Cause"] for row in advice]
 

@@ -100,8 +100,8 @@ def test_a_lying_branch_fails_no_report_and_blames_only_itself(
     federation: Federation, seeds: range
 ) -> None:
     s1 = federation["s1"]
-    AddedService(federation["t1"], "till", ["orders.dc1"])
     federation.until(s1.status)
+    AddedService(federation["t1"], "till", ["orders.dc1"])
     quoted = 0
     for seed in seeds:
         federation["t1"].tamper = Liar(seed).respond

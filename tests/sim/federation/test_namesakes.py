@@ -115,7 +115,7 @@ def test_a_namesake_that_was_registered_by_hand_stays_separate(federation: Feder
     u1.power_off()
     assert t1.as_root(ADD)
     u1.power_on()
-    assert "without a choice in dc3" in federation.until(u1.status).output
+    federation.until(lambda: "without a choice in dc3" in u1.status().output)
     (cause,) = federation.until(lambda: namesakes_in_matrix(u1))
     assert cause["State"] == "degraded"
     assert "services add db -shared" in cause["Problem"]["Remedy"]
