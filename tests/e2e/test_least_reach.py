@@ -202,5 +202,5 @@ def test_every_read_of_a_secret_is_audited(machines: list[Machine]) -> None:
         until_seen(first, f"grep -c reader{number} audit.json", "^4$", 10)
     log = first.directory / "audit.json"
     assert find_events(log, type="HTTPEvent", object={"secrets_of": [web["AccessorID"]]})
-    assert find_events(log, type="RPCEvent", object={"rpc": "ACL.TokenBatchRead"})
+    assert find_events(log, type="RPCEvent", object={"rpc": "Replication.Changes"})
     assert web["SecretID"] not in log.read_text()
