@@ -214,18 +214,22 @@ class CertificateWatch:
         )  # fmt: skip
 
     def report(self) -> tuple[CertificateRow, ...]:
-        """One row for each certificate in use, for `federation status`."""
+        """Returns one row for each use. A root that also signs has its problem only in the first row."""
         now = _utc(self._clock())
+        used = [(use, self._known[use.name]) for use in self.uses if self._known.get(use.name)]
+        first_uses = {(each.subject, each.not_after): use for use, each in reversed(used)}
         return tuple(
             CertificateRow(
                 use=use.name,
                 subject=certificate.subject,
                 valid_until=_text(certificate.not_after),
                 ends_soon=certificate.ends_soon(now),
-                problem=_problem(use, certificate, now) if certificate.ends_soon(now) else None,
+                problem=_problem(use, certificate, now)
+                if certificate.ends_soon(now)
+                and first_uses[certificate.subject, certificate.not_after] is use
+                else None,
             )
-            for use in self.uses
-            if (certificate := self._known.get(use.name)) is not None
+            for use, certificate in used
         )
 
 

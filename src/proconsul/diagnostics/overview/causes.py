@@ -164,12 +164,13 @@ def _declared_consequences(
 def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
     """A health check that a root cause explains is listed there, and leaves its severity unchanged."""
     finding = ranked.finding
+    problem = problem_of(probe)
+    # A row may name no datacenter, because its position in the report says which one it concerns.
+    problem = replace(problem, datacenter=problem.datacenter or finding.datacenter)
     if ranked.root and probe.part == HEALTH:
         label = f"{finding.cause.code} in {finding.datacenter}"
-        return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=problem_of(probe))
-    return _Symptom(
-        fault, _OWN_FINDING, "", state=State.of(finding.severity), problem=problem_of(probe)
-    )
+        return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=problem)
+    return _Symptom(fault, _OWN_FINDING, "", state=State.of(finding.severity), problem=problem)
 
 
 def _of_members(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
@@ -298,6 +299,9 @@ def _cause(fault: str, symptoms: Sequence[_Symptom], datacenters: Collection[str
     problem = replace(_most_precise(own), severity=state.severity)
     if place in datacenters:  # A probe names the datacenter that it has asked, or none.
         problem = replace(problem, datacenter=place)
+    elif not problem.datacenter:
+        places = (symptom.problem.datacenter for symptom in own)
+        problem = replace(problem, datacenter=next(filter(None, places), ""))
     return RootCause(fault, title, state, problem, list(labels), links)
 
 

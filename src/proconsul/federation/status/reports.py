@@ -17,6 +17,7 @@ from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, rou
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
+from proconsul.domain.federation.remedies import Remedy
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
@@ -34,6 +35,11 @@ class Peer(ReportRecord, frozen=True):
     """The name that was sent as SNI; empty exactly if the connection has no TLS."""
     names: tuple[str, ...] = ()
     alpn: str = field(default="", name="ALPN")
+
+
+def _only_node(remedy: Remedy) -> str:
+    nodes = {node for step in remedy for node in step.nodes}
+    return nodes.pop() if len(nodes) == 1 else ""
 
 
 class Probe(FindingRow, frozen=True):
@@ -54,6 +60,7 @@ class Probe(FindingRow, frozen=True):
         """Returns the row of a finding that is not about a route."""
         return cls(
             datacenter=finding.datacenter,
+            node=finding.node or _only_node(finding.remedy),
             part=HEALTH,
             cause=finding.cause.code,
             severity=finding.severity,
@@ -69,9 +76,12 @@ class Probe(FindingRow, frozen=True):
         return route_cause_named(self.cause).reach
 
     def finding(self, datacenter: str = "") -> Finding:
-        """Returns the finding of a failed row. Its node is the only machine that the remedy names, if any."""
+        """Returns the finding of a failed row. Its node is the only machine that the remedy names, if any.
+
+        A health check has its own node as well, because we replace the remedies that a branch sends.
+        """
         cause = cause_named(self.cause)
-        nodes = {node for step in self.steps for node in step.nodes}
+        checked = self.node if self.part == HEALTH else ""
         fault = self.fault
         if self.part == HEALTH:  # The probes may have found the same difference between two ends.
             fault = f"{cause.component}/" if route_cause_named(self.cause).side is Side.BOTH else ""
@@ -81,7 +91,7 @@ class Probe(FindingRow, frozen=True):
             remedy=received_remedy(self.remedy, self.steps) or routes.ASK_BOTH_ENDS,
             severity=(self.part == HEALTH and self.severity) or cause.severity,
             datacenter=datacenter,
-            node=nodes.pop() if len(nodes) == 1 else "",
+            node=_only_node(self.steps) or checked,
             fault=fault,
         )
 

@@ -88,6 +88,8 @@ SERVER_DOWN = RouteCause(
             " in the catalog there"
         ),
     ),
+    follows_from=(SERVER_UNREACHABLE,),
+    same_node=True,
     reach=ProbeReach.SERVER,
     part="server",
 )
@@ -322,6 +324,7 @@ NO_RETURN_ROUTE = RouteCause(
     Severity.CRITICAL,
     "The other datacenter cannot dial back, for a reason that only it knows.",
     look_there(DATACENTER),
+    follows_from=(NO_GATEWAY, GATEWAY_AGENT_DOWN),
     part="return route",
 )
 PATH_MTU = RouteCause(

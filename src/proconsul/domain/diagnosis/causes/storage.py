@@ -38,6 +38,8 @@ STALLED = Cause(
     "A server's log or state has not advanced for some seconds, as with a full disk.",
     investigate("check the servers' disks, load and logs")
     + provided(NO_HELP, restart_agent(DATACENTER, [NODE])),
+    follows_from=(DISK_LOW,),
+    same_node=True,
 )
 STATE_DIFFERS = Cause(
     "state-differs",
