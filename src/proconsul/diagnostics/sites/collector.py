@@ -13,9 +13,10 @@ from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.catalog import cause_named
+from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 from proconsul.domain.diagnosis.site_report import (
     FindingsReport,
     FindingsRequest,
@@ -48,6 +49,7 @@ class SiteCollector:
         self.own = OwnSite(parts)
         self.watch = SiteWatch(parts, self.own)
         self._routes = RouteProbes(parts)
+        self._silent: set[str] = set()
 
     async def findings(self, request: FindingsRequest, authorizer: Authorizer) -> FindingsReport:
         """Returns the findings of the requested sites, without the names that the token may not read.
@@ -72,12 +74,9 @@ class SiteCollector:
             of_route = routes_found.get(name, [])
             if isinstance(result, NoReport):
                 found[name] += of_route or [self._absence(name, result)]
-            elif not request.only_services:
-                found[name] += (self._own_finding(row, name, authorizer) for row in result.findings)
-                reported = {finding.cause for finding in found[name]}
-                found[name] += (
-                    f for f in of_route if f.severity.is_fault and f.cause not in reported
-                )
+            else:
+                own = [self._own_finding(row, name, authorizer) for row in result.findings]
+                found[name] += _merged(own, of_route)
         # A site that has never connected has no list, so the primary's list has what concerns it.
         for row in reports.get(primary, SiteReport()).about_others:
             site = row.datacenter if row.datacenter in known else primary
@@ -111,17 +110,26 @@ class SiteCollector:
     async def _probe_routes(
         self, request: FindingsRequest, silent: set[str], reports: Mapping[str, SiteReport]
     ) -> dict[str, list[Finding]]:
-        """Returns the findings about the routes to the silent sites, and to one that a command names."""
-        self._routes.forget(reports.keys() - {request.site})
+        """Returns the findings about the routes that may be broken, and about one that a command names.
+
+        A route may be broken although its site reports. If only the connections that a site dials are
+        dropped, it still responds to us, and reports that its replication fails. Without a probe, an alert
+        would name that consequence, and `federation status` the link.
+        """
         if request.only_services:
             return {}
+        suspects = {name for name, report in reports.items() if _may_be_cut(report)}
+        returned = self._silent & reports.keys()
+        self._silent = (self._silent - returned) | silent
+        self._routes.forget((reports.keys() - suspects - {request.site}) | returned)
+        doubtful = silent | (suspects & {request.site} if request.site else suspects)
         if not request.follow:
-            names = {*silent, request.site} - {""}
+            names = {*doubtful, request.site} - {""}
             return await self._routes.findings(
                 dict.fromkeys(names, 0.0), report_timeout_s(len(names)) + 1
             )
         away = self._context.membership.roles.often_offline
-        fresh_s = {name: ABSENCE_FRESH_S if name in away else ROUTE_FRESH_S for name in silent}
+        fresh_s = {name: ABSENCE_FRESH_S if name in away else ROUTE_FRESH_S for name in doubtful}
         return await self._routes.findings(fresh_s, FOLLOWED_PROBES_S)
 
     def _known(self) -> set[str]:
@@ -180,6 +188,28 @@ class SiteCollector:
         reason = f"{name} did not report in time, and no fault of its route is known"
         remedy = investigate("run `proconsul federation status`, which probes its route")
         return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=remedy)
+
+
+def _merged(own: Sequence[Finding], of_route: Sequence[Finding]) -> list[Finding]:
+    """Combines the findings that a site reports with those of our probes.
+
+    If both have a cause, the site's finding is kept, unless only the probe shows that calls fail. For
+    example, a site reports a gateway in maintenance as a warning, and the probe finds that no other gateway
+    takes its calls. A probe's warning is added only if it can explain one of the site's findings.
+    """
+    faults = {finding.cause for finding in of_route if finding.severity.is_fault}
+    kept = [finding for finding in own if finding.severity.is_fault or finding.cause not in faults]
+    reported = {finding.cause for finding in kept}
+    wanted = faults.union(*map(ancestors, reported)) - reported
+    return [*kept, *(finding for finding in of_route if finding.cause in wanted)]
+
+
+def _may_be_cut(report: SiteReport) -> bool:
+    """Returns True if a broken route would explain one of the site's findings, or may follow from one."""
+    causes = {cause_named(row.cause) for row in report.findings}
+    return any(
+        cause in maintenance.PLANNED or ancestors(cause) & {*routes.CUTS} for cause in causes
+    )
 
 
 def _site(name: str, findings: Sequence[Finding], reports: bool, seen_s: float) -> SiteFindings:
