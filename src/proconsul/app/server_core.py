@@ -17,8 +17,7 @@ from proconsul.app.server import Server
 from proconsul.config.reload import with_reloaded
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SERF_CHECK_ID
-from proconsul.domain.diagnosis.findings import FindingRow
-from proconsul.domain.diagnosis.site_report import FindingsRequest
+from proconsul.domain.diagnosis.site_report import FindingsReport, FindingsRequest
 from proconsul.enrolment.failover import undecided
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
 from proconsul.gossip.pool import PoolEvent
@@ -135,10 +134,10 @@ class ServerCore:
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
         """Probes all datacenters, and then fetches their reports on peerings."""
         report: FederationStatus
-        report, peering, services = await gather_in_order(
+        report, peering, sites = await gather_in_order(
             self.server.federation_parts.status_reporter.report(token),
             self.server.peering.reporter.report(token, authorizer),
-            self._down_services(token, authorizer),
+            self._site_findings(token, authorizer),
         )
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
@@ -148,14 +147,13 @@ class ServerCore:
             for name, datacenters, fails_over in undecided(self.server.context)
             if authorizer.service_read(name)
         )
-        report = replace(report, namesakes=namesakes).with_services(services)
+        report = replace(report, namesakes=namesakes).with_sites(sites)
         return report.with_peering(peering, *remote)
 
-    async def _down_services(self, token: str, authorizer: Authorizer) -> tuple[FindingRow, ...]:
+    async def _site_findings(self, token: str, authorizer: Authorizer) -> FindingsReport:
         """A recovery token gets none. If the request fails, the probes show why."""
         request = FindingsRequest(token=token, only_services=True)
         if authorizer.operator_read():
             with suppress(ProconsulError):
-                found = await self.server.call(methods.FEDERATION_FINDINGS, request)
-                return tuple(found.about_services())
-        return ()
+                return await self.server.call(methods.FEDERATION_FINDINGS, request)
+        return FindingsReport(self.server.context.datacenter, ())

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from msgspec import to_builtins
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
     JSON_FLAG,
     command,
     connect,
+    err,
     out_result,
     wants_json,
 )
 from proconsul.cli.federation.digest import ALL_FLAG, headline
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, table, topology_lines
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.diagnostics.overview.findings import State
 from proconsul.diagnostics.overview.matrix import MatrixReport
@@ -26,6 +31,7 @@ from proconsul.diagnostics.overview.matrix_rows import (
     MatrixRow,
 )
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.site_report import FindingsReport, RankedRow
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
@@ -36,13 +42,43 @@ def show_matrix(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
-        document = connect(parsed).federation.matrix().raw
+        client = connect(parsed)
+        document = client.federation.matrix().raw
         report = decode_report(document, MatrixReport)
-    out_result(
-        parsed, document, "" if wants_json(parsed) else "\n\n".join(_paragraphs(parsed, report))
-    )
+    others = _beyond_probes(client, report)
+    if others:
+        document = {**document, "Findings": to_builtins(others)}
+    paragraphs = chain(_paragraphs(parsed, report), _site_findings(parsed, others))
+    out_result(parsed, document, "" if wants_json(parsed) else "\n\n".join(paragraphs))
     states = (report.state, *(cause.state for cause in report.causes))
-    return int(any(state.severity.is_fault for state in states))
+    severities = (*(state.severity for state in states), *(row.severity for row in others))
+    return int(any(severity and severity.is_fault for severity in severities))
+
+
+def _beyond_probes(client: Client, report: MatrixReport) -> list[RankedRow]:
+    """Returns the sites' findings about services and upkeep, unless the matrix has them as causes."""
+    try:
+        sites = decode_report(client.federation.findings(services=True).raw, FindingsReport)
+    except ApiError as error:  # The matrix works without any server, and then says so.
+        err(f"Warning: services, disks, certificates and snapshots were not checked: {error}")
+        return []
+    shown = {(cause.problem.datacenter, cause.problem.cause) for cause in report.causes}
+    rows = *sites.about_services(), *sites.about_upkeep()
+    return [row for row in rows if (row.datacenter, row.cause) not in shown]
+
+
+def _site_findings(parsed: Parsed, rows: Sequence[RankedRow]) -> Iterator[str]:
+    shown = rows if parsed["all"] else rows[:TABULATED_MAX]
+    for row in shown:
+        lines = (
+            f"{row.datacenter} reports:",
+            f"  {row.cause}: {row.reason}",
+            f"  severity: {row.severity}",
+            f"  what to do: {row.advice}",
+        )
+        yield "\n".join(map(printable, lines))
+    if omitted := len(rows) - len(shown):
+        yield f"{omitted} more findings are not shown (-all shows each)."
 
 
 @command(ALL_FLAG, JSON_FLAG, *CLIENT_FLAGS, failed=2)

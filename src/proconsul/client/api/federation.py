@@ -391,7 +391,7 @@ class FederationOperations(ApiGroup[ClientT]):
 
         Args:
             site: The only datacenter whose findings are needed
-            services: Only services and silent sites are needed
+            services: Skips the probes and the inspection of machines
             follow: The request will be repeated, so sites send changes
         """
         return ApiCall(

@@ -336,6 +336,7 @@ class FederationStatus(Model):
     peering: models.PeeringReport | None = json_field("Peering")
     namesakes: list[models.NamesakeRow] = json_field("Namesakes")
     services: list[models.Finding] = json_field("Services")
+    upkeep: list[models.Finding] = json_field("Upkeep")
 
 
 class Finding(Model):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     MEMBER_LIMITS,
+    UPKEEP,
     SiteReport,
     SiteReportRequest,
 )
@@ -52,6 +54,8 @@ INSPECTION_S = 30.0
 MACHINES_PER_S_MAX = 2.0
 """An inspection costs each machine a TLS handshake, so a large datacenter is inspected less often."""
 SERVER_S = 5.0
+UPKEEP_S = 1.0
+"""The wait for the other servers in a report without an inspection, whose reader waits only briefly."""
 
 
 class OwnSite:
@@ -76,6 +80,9 @@ class OwnSite:
         """The versions of the data from which `_summary` was made."""
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected: object = None
+        self._site_upkeep = SingleFlight.of_task(
+            "site-upkeep", self._upkeep_of_servers, context.spawn, 0.0
+        )
 
     async def respond(self, request: SiteReportRequest) -> SiteReport:
         """Serves a remote request like `report`.
@@ -84,7 +91,8 @@ class OwnSite:
         """
         config = self._context.config
         if request.only_server:
-            return SiteReport(findings=tuple(map(FindingRow.of, await self._of_this_server())))
+            found = await (self._upkeep() if request.only_services else self._of_this_server())
+            return SiteReport(findings=tuple(map(FindingRow.of, found)))
         if config.acl.enabled and not config.verifies_calling_servers:
             raise PermissionDeniedError("its servers do not set verify_server_hostname")
         return await self.report(request)
@@ -100,7 +108,7 @@ class OwnSite:
 
     async def _current(self, request: SiteReportRequest) -> SiteReport:
         context = self._context
-        findings = () if request.only_services else await self._findings(request)
+        findings = await (self._site_upkeep if request.only_services else self._findings(request))
         report = replace(
             await self._services,
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
@@ -178,10 +186,9 @@ class OwnSite:
         """Returns the findings of all servers, the most urgent first."""
         parts = self._parts
         self._inspected = parts.routes.leader()
-        nodes = {peer.node for peer in parts.views.peers().servers or ()}
-        nodes.discard(self._context.config.identity.node_name)
+        calls = map(self._of_server, self._other_servers())
         own, others = await gather_in_order(
-            self._of_this_server(), run_concurrently("servers", map(self._of_server, sorted(nodes)))
+            self._of_this_server(), run_concurrently("servers", calls)
         )
         found: list[Finding] = [*own, *(finding for theirs in others for finding in theirs)]
         if parts.routes.leader() is None:
@@ -191,7 +198,28 @@ class OwnSite:
             map(FindingRow.of, sorted(distinct.values(), key=lambda row: row.severity.rank))
         )
 
-    async def _of_server(self, node: str) -> list[Finding]:
+    async def _upkeep_of_servers(self) -> tuple[FindingRow, ...]:
+        """Leaves out the servers that do not respond in time, because the reader's probes report them."""
+
+        async def of_server(node: str) -> list[Finding]:
+            is_own = node == self._context.config.identity.node_name
+            with suppress(TimeoutError):
+                async with asyncio.timeout(UPKEEP_S):
+                    return await (
+                        self._upkeep() if is_own else self._of_server(node, only_upkeep=True)
+                    )
+            return []
+
+        nodes = self._context.config.identity.node_name, *self._other_servers()
+        results = await run_concurrently("servers", map(of_server, nodes))
+        rows = (FindingRow.of(finding) for found in results for finding in found)
+        return tuple(row for row in rows if row.cause in UPKEEP)
+
+    def _other_servers(self) -> list[str]:
+        nodes = {peer.node for peer in self._parts.views.peers().servers or ()}
+        return sorted(nodes - {self._context.config.identity.node_name})
+
+    async def _of_server(self, node: str, *, only_upkeep: bool = False) -> list[Finding]:
         here = self._context.datacenter
         known = (row for row in self._parts.network.router.servers(here) if row.node == node)
         reason = f"the server {node} does not respond"
@@ -200,7 +228,7 @@ class OwnSite:
                 reason = f"the server {node} runs {server.release.label}, and does not report on its health"
                 remedy = investigate("upgrade or replace {node}", node=node)
                 return [health.UNCHECKED.found(reason, datacenter=here, node=node, remedy=remedy)]
-            body = encode(SiteReportRequest(only_server=True))
+            body = encode(SiteReportRequest(only_server=True, only_services=only_upkeep))
             try:
                 response = await self._parts.routes.send(
                     server.destination, methods.STATUS_FINDINGS.name, body, self._clock() + SERVER_S
@@ -215,22 +243,29 @@ class OwnSite:
         parts = self._parts
         context = self._context
         here = context.datacenter
-        node = context.config.identity.node_name
         inspection = await parts.reporter.inspection(is_quiet=False)
         found = [row.finding(here) for row in inspection.findings]
         for row in inspection.warnings:
             finding = row.finding(row.datacenter or here)
             is_lowered = finding.severity.is_fault
             found.append(replace(finding, severity=Severity.WARNING) if is_lowered else finding)
-        found += low_disk(await disk_of(context), here, node)
-        await self._certificates.look()
-        for certificate in self._certificates.report():
-            if certificate.problem:
-                found.append(replace(received(certificate.problem, here), node=node))
+        found += await self._upkeep()
         found += self._detours()
         if context.is_leader:
-            found += missed_snapshots(parts.snapshots.report())
             found += (await parts.peering.report("", EVERYTHING)).findings()
+        return found
+
+    async def _upkeep(self) -> list[Finding]:
+        """Returns the findings about this server's disk, certificates and snapshots. It sends nothing."""
+        context = self._context
+        here = context.datacenter
+        node = context.config.identity.node_name
+        found = list(low_disk(await disk_of(context), here, node))
+        await self._certificates.look()
+        problems = (row.problem for row in self._certificates.report() if row.problem)
+        found += (replace(received(problem, here), node=node) for problem in problems)
+        if context.is_leader:
+            found += missed_snapshots(self._parts.snapshots.report())
         return found
 
     def _detours(self) -> Iterator[Finding]:

@@ -13,7 +13,14 @@ from msgspec import field
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
-from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.causes import (
+    certificates,
+    health,
+    routes,
+    services,
+    snapshots,
+    storage,
+)
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.options import QueryOptions
 
@@ -29,6 +36,19 @@ class ReportLimits(NamedTuple):
 
 MEMBER_LIMITS = ReportLimits(findings=100, down=1000, paths=2000, serving=20_000)
 BRANCH_LIMITS = ReportLimits(findings=40, down=64, paths=128, serving=512)
+
+UPKEEP = frozenset(
+    cause.code
+    for cause in (
+        storage.DISK_LOW,
+        snapshots.FAIL,
+        snapshots.OVERDUE,
+        certificates.EXPIRES,
+        certificates.BRANCH_ROOT_EXPIRES,
+        routes.BRANCH_ROOT_EXPIRED,
+    )
+)
+"""The causes that a server finds by looking at itself. No probe finds them before calls fail."""
 
 
 class FailedPart(StrEnum):
@@ -67,6 +87,7 @@ class SiteReportRequest(GoStruct, frozen=True):
 
     min_query_index: int = 0
     only_services: bool = False
+    """Skips the inspection of the machines. The report then has only the findings in `UPKEEP`."""
     only_server: bool = False
     """Asks for the findings that only this server can make. Servers of the same datacenter set it."""
 
@@ -150,6 +171,11 @@ class FindingsReport(ReportRecord, frozen=True):
     def about_services(self) -> list[RankedRow]:
         """Returns the findings about services without a healthy instance, the most urgent first."""
         found = [row for site in self.sites for row in site.findings if row.cause in _OF_SERVICES]
+        return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)
+
+    def about_upkeep(self) -> list[RankedRow]:
+        """Returns the findings about disks, certificates and snapshots, the most urgent first."""
+        found = [row for site in self.sites for row in site.findings if row.cause in UPKEEP]
         return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)
 
 

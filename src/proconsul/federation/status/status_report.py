@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
+from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.domain.federation.remedies import (
     Remedy,
@@ -53,6 +54,7 @@ _IF_USED = (
     "peer",
     "namesakes",
     "services",
+    "upkeep",
 )
 
 
@@ -167,11 +169,17 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
     """These are warnings, which do not make the report unhealthy."""
     services: tuple[FindingRow, ...] = ()
     """The services without a healthy instance."""
+    upkeep: tuple[FindingRow, ...] = ()
+    """The findings about the disks, certificates and snapshots of all sites' servers."""
 
-    def with_services(self, rows: tuple[FindingRow, ...]) -> FederationStatus:
-        """Returns the report with these services. One whose calls fail makes it unhealthy."""
-        has_fault = any(row.severity and row.severity.is_fault for row in rows)
-        return replace(self, services=rows, healthy=self.healthy and not has_fault)
+    def with_sites(self, sites: FindingsReport) -> FederationStatus:
+        """Returns the report with the sites' findings that no probe makes. A fault makes it unhealthy."""
+        services = tuple(sites.about_services())
+        upkeep = tuple(sites.about_upkeep())
+        has_fault = any(row.severity and row.severity.is_fault for row in (*services, *upkeep))
+        return replace(
+            self, services=services, upkeep=upkeep, healthy=self.healthy and not has_fault
+        )
 
     def with_certificates(self, rows: tuple[CertificateRow, ...], now_s: float) -> FederationStatus:
         """Returns the report with the server's certificates. An expired one makes it unhealthy."""

@@ -34,6 +34,7 @@ def findings_of(report: FederationStatus) -> list[Finding]:
     if report.promotion and report.promotion.conflicts:
         found.append(conflicts_finding(report.promotion.conflicts))
     found += (replace(received_finding(row), service=row.name) for row in report.services)
+    found += map(received_finding, report.upkeep)
     return found
 
 

@@ -28,7 +28,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
-from proconsul.host.status.site_services import down_service_rows
+from proconsul.host.status.site_services import down_service_rows, upkeep_rows
 from proconsul.host.status.upstreams import upstream_rows
 from proconsul.util.goduration import format_duration
 
@@ -48,6 +48,7 @@ def diagnose(observed: MachineObservations) -> list[StatusRow]:
         *link_rows(machine, observed.links),
         *upstream_rows(observed),
         *down_service_rows(observed),
+        *upkeep_rows(observed),
         *edge_rows(machine, observed.edge),
         _snapshot_row(observed),
     ]

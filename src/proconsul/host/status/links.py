@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.causes import calls, edge, health, routes, services
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
-from proconsul.domain.diagnosis.findings import Finding, declared_in
+from proconsul.domain.diagnosis.findings import Finding, Severity, declared_in
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
 from proconsul.federation.status.status_report import FederationStatus
@@ -34,11 +36,11 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
         if not report.healthy:
             own = (row.lineage for row in report.datacenters if row.local and row.lineage)
             yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
-        # Peers, API gateways, services and this machine's own names have their rows.
+        # Peers, API gateways, services, upkeep and this machine's own names have their rows.
         shown = {health.NAMESAKES, *declared_in(vars(edge)), *declared_in(vars(services))}
         findings = [
             each
-            for each in findings_of(report)
+            for each in findings_of(replace(report, upkeep=()))
             if not each.peer and each.cause not in shown
             if (each.cause, each.datacenter, each.node)
             != (SERVICE_NOT_RESTORED, here, machine.node.lower())
@@ -63,7 +65,8 @@ def _datacenter_rows(
     for finding, root in root_causes_first(findings):
         is_explained = root and (root.severity.is_fault or not finding.severity.is_fault)
         if not is_explained and finding not in shown:
-            subject = "Warning" if is_healthy else f"Datacenter {finding.datacenter or here}"
+            label = "Note" if finding.severity is Severity.NOTE else "Warning"
+            subject = label if is_healthy else f"Datacenter {finding.datacenter or here}"
             yield StatusRow(subject, finding.reason, finding, is_tolerated=is_healthy)
     yield from _grouped(links) if len(links) > TABULATED_MAX else links
 

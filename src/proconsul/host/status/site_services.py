@@ -1,4 +1,4 @@
-"""Shows the services without a healthy instance as rows of `status`. There is no I/O here."""
+"""Shows the findings that the sites report, and no probe makes, as rows of `status`. There is no I/O here."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding
-from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.causes import health, services, storage
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.remedies import look_from_here
 from proconsul.host.status.observations import MachineObservations, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.gocase import go_lower
-from proconsul.util.listing import some_names
+from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.quoting import quoted_name
 
 
@@ -38,6 +38,27 @@ def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             yield StatusRow(
                 subject, row.reason, finding, is_tolerated=not finding.severity.is_fault
             )
+
+
+def upkeep_rows(observed: MachineObservations) -> Iterator[StatusRow]:
+    """Yields the most urgent findings about disks, certificates and snapshots that no other row has."""
+    machine = observed.machine
+    if not isinstance(observed.sites, FindingsReport):
+        return
+    findings = [
+        finding
+        for finding in map(received_finding, observed.sites.about_upkeep())
+        if finding.cause is storage.DISK_LOW
+        or finding.datacenter != machine.datacenter
+        or finding.node not in ("", machine.node)
+    ]
+    for finding in findings[:TABULATED_MAX]:
+        subject = f"Datacenter {finding.datacenter}"
+        yield StatusRow(
+            subject, finding.reason, finding, is_tolerated=not finding.severity.is_fault
+        )
+    if omitted := len(findings[TABULATED_MAX:]):
+        yield StatusRow("Other servers", f"{omitted} more findings are in `federation status`")
 
 
 def _unreported(observed: MachineObservations) -> Iterator[StatusRow]:

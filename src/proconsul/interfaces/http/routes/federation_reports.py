@@ -52,7 +52,7 @@ OPERATIONS = (
         acl_note="It names only the services that the token may read.",
         parameters=[
             QueryParameter("site", str, "The only datacenter whose findings are needed"),
-            QueryParameter("services", bool, "Only services and silent sites are needed"),
+            QueryParameter("services", bool, "Skips the probes and the inspection of machines"),
             QueryParameter("follow", bool, "The request will be repeated, so sites send changes"),
         ],
         returns=FindingsReport,
