@@ -3,27 +3,18 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
-from proconsul.client import ApiCall, Client, calls
+from proconsul.client import calls
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import MeshDialer
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 from tests.sim.federation.layouts import outbound_sites, starts_from
-from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
-
-
-class LocalAgent:
-    def __init__(self, token: str) -> None:
-        self._token = token
-
-    async def execute(self, call: ApiCall[Any]) -> Any:
-        return await run_blocking(lambda: Client().execute(call), token=self._token)
+from tests.support.simulation.views import LocalAgent
 
 
 def dials(machine: Machine, service: AddedService) -> bool:

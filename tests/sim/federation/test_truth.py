@@ -1,0 +1,118 @@
+"""Every view at the hub names the fault that was injected, and none stays red after its end."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Iterator, Sequence
+from itertools import combinations
+
+import pytest
+
+from tests.sim.federation.layouts import starts_from
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.known_faults import FAULTS, Fault, Gap, four_sites
+from tests.support.simulation.views import UNRANKED, Verdict, dial_error, unknown_commands, verdicts
+
+SETTLE_S = 60
+"""After this time, the views must have noticed a fault or its end."""
+SYNONYMS = {"server-down": "server-unreachable"}
+"""A dead server has one name in its own datacenter and another one outside, with the same remedy."""
+HELPFUL_ERROR = r"`proconsul (federation )?status|its disk is full"
+IN_CI = ("shop agent", "shop service", "branch disk", "member outbound link", "hub gateway")
+PAIRS = random.Random(86).sample(
+    [pair for pair in combinations(FAULTS, 2) if FAULTS[pair[0]].site != FAULTS[pair[1]].site], 24
+)
+
+
+def causes_in(verdict: Verdict, *sites: str) -> set[str]:
+    """Returns the causes at these sites, or at all sites."""
+    places = (root.partition(" ") for root in verdict.roots)
+    return {SYNONYMS.get(cause, cause) for site, _, cause in places if site in sites or not sites}
+
+
+def names(verdict: Verdict, fault: Fault) -> bool:
+    return fault.cause in causes_in(verdict, fault.site, *["dc1"] * fault.is_link)
+
+
+def untruths(fault: Fault, views: dict[str, Verdict]) -> Iterator[str]:
+    """Yields each way in which a view differs from the truth about a single fault."""
+    for view, verdict in views.items():
+        said = Gap(verdict.is_red, causes_in(verdict))
+        is_alone = view in UNRANKED or said.causes == {fault.cause}
+        is_true = verdict.is_red and names(verdict, fault) and is_alone
+        if not (said == fault.gaps[view] if view in fault.gaps else is_true):
+            yield f"{view} is {'red' if verdict.is_red else 'green'} with {sorted(verdict.roots)}"
+        yield from (f"{view} advises `{line}`" for line in unknown_commands(verdict.text))
+    if fault.remedy not in views["federation status SITE"].text:
+        yield f"the remedy lacks {fault.remedy!r}: {views['federation status SITE'].text}"
+
+
+def untruths_of_dial(federation: Federation, *, must_fail: bool) -> Iterator[str]:
+    """`connect dial` has no permission to diagnose, so its error leads to a view unless it has the cause."""
+    error = dial_error(federation["s1"], "office", "till.dc2")
+    if must_fail and error is None:
+        yield "connect dial works"
+    if error and (not re.search(HELPFUL_ERROR, str(error)) or unknown_commands(str(error))):
+        yield f"connect dial says: {error}"
+
+
+def assert_all_green(federation: Federation, sites: Sequence[str]) -> None:
+    views = verdicts(federation["s1"], sites)
+    assert {view: row.roots for view, row in views.items() if row.is_red or row.roots} == {}
+    assert dial_error(federation["s1"], "office", "till.dc2") is None
+
+
+def check_alone(federation: Federation, name: str) -> None:
+    fault = FAULTS[name]
+    fault.begin(federation)
+    federation.sleep(SETTLE_S)
+    found = [
+        *untruths(fault, verdicts(federation["s1"], [fault.site])),
+        *untruths_of_dial(federation, must_fail=fault.stops_till),
+    ]
+    assert not found, "\n".join([name, *found])
+    fault.end(federation)
+    federation.sleep(SETTLE_S)
+    assert_all_green(federation, [fault.site])
+
+
+@pytest.mark.slow
+@starts_from(four_sites)
+def test_all_views_follow_one_fault_after_another(federation: Federation) -> None:
+    assert_all_green(federation, ["dc1"])
+    for name in IN_CI:
+        check_alone(federation, name)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("name", [name for name in FAULTS if name not in IN_CI])
+@starts_from(four_sites)
+def test_all_views_name_the_fault_until_it_ends(federation: Federation, name: str) -> None:
+    check_alone(federation, name)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("pair", PAIRS, ids=" and ".join)
+@starts_from(four_sites)
+def test_a_fault_does_not_hide_one_at_another_site(
+    federation: Federation, pair: tuple[str, str]
+) -> None:
+    """The hub's gateway is the exception, because the hub cannot see any site without it."""
+    faults = [FAULTS[name] for name in pair]
+    sites = [fault.site for fault in faults]
+    for fault in faults:
+        fault.begin(federation)
+    federation.sleep(SETTLE_S)
+    visible = [FAULTS["hub gateway"]] if "hub gateway" in pair else faults
+    found = [
+        f"{view} lacks {fault.cause} at {fault.site}: {sorted(verdict.roots)}"
+        for view, verdict in verdicts(federation["s1"], sites).items()
+        for fault in visible
+        if view not in fault.gaps and not (verdict.is_red and names(verdict, fault))
+    ]
+    assert not found, "\n".join(found)
+    for fault in faults:
+        fault.end(federation)
+    federation.sleep(SETTLE_S)
+    assert_all_green(federation, sites)
