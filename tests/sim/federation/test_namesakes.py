@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 from unittest import mock
 
@@ -169,7 +170,8 @@ def test_no_default_promotion_or_restore_merges_separate_services(federation: Fe
     assert failovers(federation) == SEPARATE
     for snapshot in (before_second, before_both):
         s1.run(f"snapshot restore {snapshot}")
-        federation.until(s1.status)
+        # Nothing runs behind db, so only the services may fail.
+        federation.until(lambda: not re.search(r"(?<!services) fails \(", s1.status().output))
         found = failovers(federation)
         assert found["dc2"] == found["dc3"] == set()
         assert "without a choice" in s1.status().output
