@@ -43,7 +43,9 @@ def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
     A root cause is as urgent as its worst consequence. Equally urgent ones keep their order.
     """
     distinct = list(dict.fromkeys(findings))
-    ancestry = {cause: ancestors(cause) for cause in {finding.cause for finding in distinct}}
+    present = {finding.cause for finding in distinct}
+    # Absent ancestors must not count, or they would decide which of two twins is the root.
+    ancestry = {cause: ancestors(cause) & present for cause in present}
     by_cause: dict[Cause, _Origins] = {}
     by_fault: dict[str, list[Finding]] = {}
     roots: dict[Finding, Finding] = {}
