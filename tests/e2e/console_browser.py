@@ -21,7 +21,7 @@ PHONE: ViewportSize = {"width": 390, "height": 844}
 SCREENS = {
     "federation": ("federation", "Replication lag"),
     "peers": ("peers", "No peers"),
-    "timeline": ("timeline", "Link to singapore"),
+    "history": ("history", "Leader"),
     "path-test": ("path-test?from=virginia&to=singapore", "offered name"),
     "path-of-services": (
         "path-test?from=service:reports@virginia&to=service:payments",

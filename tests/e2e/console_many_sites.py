@@ -14,13 +14,17 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
+from msgspec.structs import replace
 from playwright.sync_api import Page, Route
 
+from proconsul.diagnostics.history.reading import entries_of
+from proconsul.diagnostics.history.recording import episodes_of
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.matrix import Matrix
 from proconsul.diagnostics.sites.outages import Outage
+from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes, services
-from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import (
     DownService,
     FailedPart,
@@ -100,7 +104,7 @@ def responses_about(sites: ManySites, dead_till: str = "") -> dict[str, Any]:
         "internal/federation/findings": _findings(views, dead_till),
         "internal/federation/calls": {"Calls": _calls(views, dead_till), "Gaps": []},
         "internal/mesh/traffic": _traffic(_calls(views, dead_till)),
-        "internal/federation/history": _history(views),
+        "internal/federation/history": _history(views, dead_till),
         "operator/machines": {"Managed": True, "Machines": machines},
     }
 
@@ -149,18 +153,20 @@ def _services(views: dict[str, str], dead_till: str) -> dict[str, Any]:
     return {"Datacenters": contacts, "Services": rows}
 
 
+def _findings_of(name: str, view: str, dead_till: str) -> list[Finding]:
+    if view != "live":
+        cause = routes.OFFLINE if view == "offline" else routes.SITE_SILENT
+        return [cause.found(f"{name} does not respond", datacenter=name)]
+    if name == dead_till:
+        down = DownService(name="till", node="s1", instances=1, part=FailedPart.APPLICATION)
+        return [Outage(services.DOWN, name, "till", down, name, "scanner").finding(lambda *_: True)]
+    return []
+
+
 def _findings(views: dict[str, str], dead_till: str) -> object:
     rows = []
     for name, view in sorted(views.items()):
-        found = []
-        if view != "live":
-            cause = routes.OFFLINE if view == "offline" else routes.SITE_SILENT
-            found.append(cause.found(f"{name} does not respond", datacenter=name))
-        elif name == dead_till:
-            down = DownService(name="till", node="s1", instances=1, part=FailedPart.APPLICATION)
-            found.append(
-                Outage(services.DOWN, name, "till", down, name, "scanner").finding(lambda *_: True)
-            )
+        found = _findings_of(name, view, dead_till)
         severity = found[0].severity if found else None
         rows.append(SiteFindings(name, view == "live", severity, tuple(map(FindingRow.of, found))))
     return msgspec.to_builtins(FindingsReport(HUB, tuple(rows)))
@@ -222,19 +228,16 @@ def _machine(name: str, view: str) -> dict[str, Any]:
     return {**row, "Contact": contact}
 
 
-def _history(views: dict[str, str]) -> dict[str, Any]:
-    events = []
-    for name, view in views.items():
-        events += [(_ago(60), HUB, "link", name, "works", "")] if name != HUB else []
-        if view == "live":
-            events.append((_ago(60), name, "leader", "", "works", "s1"))
-        else:
-            events.append((_ago(20), HUB, "link", name, view.replace("unreachable", "fails"), ""))
-    keys = "Time", "Datacenter", "Kind", "Subject", "State", "Detail"
-    return {
-        "Now": _ago(0),
-        "Datacenters": [
-            {"Name": n, "View": view, "LastSeen": _ago(20)} for n, view in views.items()
-        ],
-        "Events": [dict(zip(keys, event, strict=True)) for event in sorted(events)],
-    }
+def _history(views: dict[str, str], dead_till: str) -> object:
+    now_s = int(time.time())
+    day = now_s - 86_400, now_s
+    sites = []
+    for name, view in sorted(views.items()):
+        until_s = now_s if view == "live" else now_s - 7200
+        leader = h.Episode(h.LEADER, Severity.NOTE, "s1", reason="s1 is the leader")
+        episodes = [replace(leader, began_s=day[0], until_s=until_s)]
+        found = episodes_of(_findings_of(name, view, dead_till))
+        episodes += (replace(row, began_s=now_s - 7180, until_s=now_s) for row in found)
+        history = h.SiteHistory(name, ((day[0], until_s),))
+        sites.append(entries_of(history, episodes, day, now_s, now_s))
+    return msgspec.to_builtins(h.HistoryReport(HUB, HUB, _ago(1440) or "", _ago(0) or "", (*sites,)))

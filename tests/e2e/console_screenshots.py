@@ -67,7 +67,7 @@ def broken(console: Console, world: World) -> None:
         ("what-if?datacenter=virginia", "incomplete"),
         ("certificates", "incomplete"),
         ("keys?dc=singapore", "singapore does not answer"),
-        ("timeline", "Link virginia → singapore failed"),
+        ("history", "so far"),
         ("federation", "no failover"),
     ):
         console.visit(address)
@@ -79,8 +79,8 @@ def broken(console: Console, world: World) -> None:
     photograph(console, "broken-service")
     world.start_envoy(world.gateways("singapore")[0])
     world.api(world.servers()[0]).request("POST", "/v1/operator/raft/transfer-leader")
-    console.visit("timeline")
-    console.shows("Link virginia → singapore recovered")
+    console.visit("history")
+    expect(console.page.get_by_text("is the leader").first).to_be_visible(timeout=60_000)
     world.kill_host(world.servers("frankfurt")[2])
     console.visit("servers")
     console.shows("What to do")
@@ -88,11 +88,10 @@ def broken(console: Console, world: World) -> None:
     console.visit("federation")
     console.shows("Server frankfurt-s3 in frankfurt fails")
     photograph(console, "degraded-federation")
-    console.visit("timeline")
-    console.shows("Server frankfurt-s3 failed")
+    console.visit("history")
+    expect(console.page.get_by_text("frankfurt-s3: ").first).to_be_visible(timeout=60_000)
     world.start_host(world.servers("frankfurt")[2])
-    console.shows("Server frankfurt-s3 restarted")
-    console.page.wait_for_timeout(15_000)
+    console.page.wait_for_timeout(45_000)
     photograph(console, "recovered-timeline")
     world.kill_host(world.servers("frankfurt")[0])
     console.shows("The agent does not answer")

@@ -1,13 +1,15 @@
-"""Causes and history in three datacenters, for faults that the table of `soak_diagnosis` cannot have."""
+"""Causes and history in three datacenters, with real processes, for faults that `soak_diagnosis` lacks."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from proconsul.testing.worlds import DatacenterSpec, Software, World, Worlds, WorldSpec
+from proconsul.util.clock import parse_rfc3339
 from tests.e2e.e2e_support import command, settles
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
@@ -35,12 +37,63 @@ def has_causes(world: World, *faults: str, nodes: str = "dc1-g1 dc2-g1 dc3-g1") 
             assert [cause["ID"] for cause in causes] == [*faults], (node, causes)
 
 
-def has_states(world: World, track: tuple[str, str, str], *last: str) -> None:
-    @settles
-    def they_are_recorded() -> None:
-        events = report(world, "dc1-g1", "history")["Events"]
-        found = [e["State"] for e in events if (e["Datacenter"], e["Kind"], e["Subject"]) == track]
-        assert found[-len(last) :] == [*last]
+def site_history(world: World, site: str, node: str = "dc1-g1") -> Any:
+    return report(world, node, f"history?site={site}")["Sites"][0]
+
+
+def last_entry(world: World, site: str, end: str, cause: str = "") -> Any:
+    """Waits until the site's latest finding of this cause, or its latest critical one, has this end."""
+
+    def recorded() -> Any:
+        entries = site_history(world, site)["Entries"]
+        found = [e for e in entries if (e["Cause"] == cause if cause else e["Severity"] == "critical")]
+        assert [entry["End"] for entry in found[-1:]] == [end], entries
+        return found[-1]
+
+    return settles(recorded, 120)
+
+
+def seconds(row: Any) -> float:
+    return parse_rfc3339(row["Until"]) - parse_rfc3339(row["Began"])
+
+
+@pytest.mark.timeout(600)
+def test_a_shop_without_power_for_four_minutes_and_a_till_down_for_five(world: World) -> None:
+    def set_till(status: str) -> None:
+        check = {"Name": "till", "ServiceID": "till", "Status": status}
+        instance = {"Node": "counter", "Address": "192.0.2.1", "Service": {"Service": "till"}}
+        world.api(world.host("dc2-s1")).put("/v1/catalog/register", instance | {"Check": check})
+
+    for site in ("dc2", "dc3"):
+        last_entry(world, site, "ongoing", "leader")
+    time.sleep(25)  # An observed period begins with the site's next packet.
+    shop = [*world.servers("dc3"), *world.gateways("dc3")]
+    set_till("critical")
+    failed_at = time.time()
+    for host in shop:
+        world.kill_host(host)
+    time.sleep(240)
+    for host in shop:
+        world.start_host(host)
+    time.sleep(max(0, failed_at + 300 - time.time()))
+    set_till("passing")
+
+    till = last_entry(world, "dc2", "ended", "service-unhealthy")
+    assert till["Name"] == "till"
+    assert abs(parse_rfc3339(till["Began"]) - failed_at) < 20
+    assert 280 < seconds(till) < 320
+    last_entry(world, "dc3", "ended")
+    (gap,) = (
+        row
+        for row in site_history(world, "dc3")["Unknown"]
+        if parse_rfc3339(row["Began"]) <= failed_at + 1 < parse_rfc3339(row["Until"]) - 235
+    )
+    assert seconds(gap) < 360
+    status, text = command(world, world.host("dc1-s1"), "federation", "history", "-since", "6m")
+    print(text)
+    assert status == 0
+    assert "till has no healthy instance" in text
+    assert "unknown: nobody observed the site" in text
 
 
 def test_the_services_of_consul_are_remembered(worlds: Worlds) -> None:
@@ -54,7 +107,6 @@ def test_the_services_of_consul_are_remembered(worlds: Worlds) -> None:
                 for path in world.directory.rglob("history/services.json")
             )
 
-        assert report(world, "dc2-s1", "history")["Datacenters"][0]["View"] == "limited"
         world.kill_host(world.host("dc1-s1"))
 
         @settles
@@ -75,9 +127,9 @@ def test_a_dead_gateway_is_one_cause_from_every_side(world: World, datacenter: s
             assert text.count("what to do") == text.count("Cause: ") == 1, text
             print(text)
 
-    has_states(world, ("dc1", "link", "dc3"), "fails")
+    last_entry(world, "dc3", "ongoing")
     world.start_envoy(gateway)
-    has_states(world, ("dc1", "link", "dc3"), "fails", "works")
+    last_entry(world, "dc3", "ongoing", "leader")
 
 
 def test_a_lost_quorum_is_one_cause_and_is_recorded(world: World) -> None:
@@ -87,10 +139,10 @@ def test_a_lost_quorum_is_one_cause_and_is_recorded(world: World) -> None:
     for server in lost:
         world.kill_host(server)
     has_causes(world, "servers/dc1")
-    has_states(world, ("dc1", "leader", ""), "works", "fails")
+    last_entry(world, "dc1", "ongoing", "no-leader")
     for server in lost:
         world.start_host(server)
-    has_states(world, ("dc1", "leader", ""), "works", "fails", "works")
+    last_entry(world, "dc1", "ongoing", "leader")
 
 
 def test_two_faults_are_two_causes(world: World) -> None:

@@ -33,7 +33,6 @@ from proconsul.federation.shared_keys.endpoints import shared_keys
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.status.endpoints import ReportRelay, reports
 from proconsul.federation.status.history.endpoints import history
-from proconsul.federation.status.history.peers import PeerRecorder
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.federation.sync.arrival import arrival
 from proconsul.federation.sync.endpoints import synchronisation
@@ -91,7 +90,7 @@ def subsystems(
             resolver=cluster.acl,
             spreader=federation.spreader,
         ),
-        _history(context, cluster, federation, peers, relay),
+        _history(context, cluster, federation),
         peers.reporter.subsystem(),
         branch_copies(context, publisher.forget_position),
         replication(context, replicators),
@@ -206,16 +205,9 @@ def _promotion(
     return promotion(context, promotions, planner, federation.role_exchange)
 
 
-def _history(
-    context: ServerContext,
-    cluster: ClusterParts,
-    federation: FederationParts,
-    peers: PeeringParts,
-    relay: ReportRelay,
-) -> Subsystem:
+def _history(context: ServerContext, cluster: ClusterParts, federation: FederationParts) -> Subsystem:
     network = cluster.network
     recorder = federation.recorder
-    peer_recorder = PeerRecorder(context, cluster.routes, peers.reporter)
     names = ServiceNames(
         context,
         router=network.router,
@@ -223,11 +215,4 @@ def _history(
         exchange=federation.role_exchange,
         recorder=recorder,
     )
-    return history(
-        context,
-        relay=relay,
-        tokens=cluster.acl,
-        recorder=recorder,
-        peers=peer_recorder,
-        names=names,
-    )
+    return history(context, tokens=cluster.acl, recorder=recorder, names=names)

@@ -6,6 +6,8 @@ from collections.abc import MutableSequence, Sequence
 from datetime import UTC, datetime
 from typing import Any, Protocol, TypeVar
 
+from proconsul.util.goduration import parse_duration
+
 T = TypeVar("T")
 
 
@@ -38,6 +40,20 @@ class Rng(Protocol):
 def parse_rfc3339(time: str) -> float:
     """Returns Unix seconds, or 0 for "". Raises `ValueError`."""
     return datetime.fromisoformat(time).timestamp() if time else 0.0
+
+
+def parse_moment(text: str, now_s: int) -> int:
+    """Returns Unix seconds for a time in RFC 3339 or a duration before `now_s`, or 0 for "".
+
+    Raises `ValueError`, also for a time without a zone.
+    """
+    if not text:
+        return 0
+    if "T" not in text:
+        return max(1, now_s - int(abs(parse_duration(text))))
+    if datetime.fromisoformat(text).tzinfo is None:
+        raise ValueError("the time has no zone")
+    return max(1, int(parse_rfc3339(text)))
 
 
 def rfc3339(seconds: float) -> str | None:

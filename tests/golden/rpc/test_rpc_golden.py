@@ -28,7 +28,6 @@ MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
     "Internal.FederationLinks",
     "Internal.FederationSurvey",
-    "Federation.History",
     "Federation.LastKnown",
     "Federation.ServiceNames",
     "Status.Clock",
@@ -53,6 +52,8 @@ ELSEWHERE = {
     "Status.Inspect",
     "Status.Findings",
     "Federation.Findings",
+    "Status.History",
+    "Federation.FindingHistory",
     "Status.StateDigest",
     "Internal.PeerStreams",
     "Internal.PeeringStatus",

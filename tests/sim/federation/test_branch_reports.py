@@ -145,10 +145,9 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
         assert [gap["Datacenter"] for gap in gaps] == ([] if "dc1" in seen else ["dc1"])
         (rotation,) = server.get("/v1/internal/certificates", token)["Rotation"]
         assert rotation["FollowsPrimary"]
-        for path in ("federation/history", "federation/services"):
-            assert [
-                row["Name"] for row in server.get(f"/v1/internal/{path}", token)["Datacenters"]
-            ] == seen
+        for path, key in (("history", "Sites"), ("services", "Datacenters")):
+            rows = server.get(f"/v1/internal/federation/{path}", token)[key]
+            assert [row["Name"] for row in rows] == seen
     assert "till" in (s1.data / "history/services.json").read_text()
     assert not (t1.data / "history/services.json").exists()
 

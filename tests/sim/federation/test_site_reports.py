@@ -46,8 +46,8 @@ def test_only_a_site_that_should_be_there_is_missed(federation: Federation) -> N
         for machine in (s1, shop):
             assert re.search(r"offline +1 +dc3", machine.run("federation status -matrix"))
         assert not s1.try_run("mesh why dc:dc1 dc:dc3")
-    events = s1.get("/v1/internal/federation/history")["Events"]
-    assert {row["State"] for row in events if row["Subject"] == "dc3"} == {"works", "offline"}
+    (site,) = s1.get("/v1/internal/federation/history?site=dc3")["Sites"]
+    assert [row["Cause"] for row in site["Entries"] if row["End"] == "ongoing"] == ["offline"]
     assert [gap["Cause"] for gap in s1.get("/v1/internal/certificates")["Gaps"]] == ["offline"]
     assert s1.get("/v1/internal/federation/services")["Datacenters"][2]["Status"] == "offline"
     assert "datacenter-offline" in json.dumps(s1.get("/v1/operator/machines?contacts"))

@@ -84,11 +84,7 @@ def test_a_malformed_report_of_a_branch_is_refused(document: str) -> None:
         checked_report(methods.STATUS_INSPECT, ServerReport(document), "shop1")
 
 
-def test_branches_evict_neither_the_history_nor_the_place_of_others() -> None:
-    ours = h.Change(0, "dc1", h.LEADER, "", h.FAILS)
-    flood = [h.Change(1, "shop1", h.GATEWAY, str(n), h.WORKS) for n in range(h.EVENTS_MAX)]
-    assert ours not in h.trim([ours, *flood], ())
-    assert h.trim([ours, *flood], (), {"shop1"}) == [ours, *flood[-h.BRANCH_EVENTS_MAX :]]
+def test_branches_do_not_take_the_place_of_others() -> None:
     branches = [f"a{n}" for n in range(100)]
     assert h.within_limits([*branches, "dc1"], branches) == ["dc1", *branches]
 

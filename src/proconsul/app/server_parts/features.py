@@ -67,7 +67,7 @@ class FederationParts:
         self.spreader = RecordSpreader(
             context, consensus.router, self.membership_exchange, self.sites
         )
-        self.recorder = Recorder(context, cluster.network, cluster.routes, self.links)
+        self.recorder = Recorder(context, cluster.network, self.links)
         if tunnel:
             tunnel.on_retire = self.membership_exchange.renew
         self.status_reporter = StatusReporter(

@@ -566,14 +566,37 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def history(self) -> ApiCall[models.Timeline]:
-        """Lists the recent changes of links, leaders, servers, gateways and the primary.
+    def history(
+        self,
+        *,
+        site: str | None = None,
+        service: str | None = None,
+        since: str | None = None,
+        until: str | None = None,
+    ) -> ApiCall[models.HistoryReport]:
+        """Lists when the findings of each site began and ended.
 
         The history describes the response.
 
         Permissions: operator:read.
+
+        Args:
+            site: The only datacenter whose history is needed
+            service: The only service whose findings are needed
+            since: A duration before now, or a time in RFC 3339
+            until: The end of the period, in the same form
         """
-        return ApiCall("GET", "/v1/internal/federation/history", returns="Timeline")
+        return ApiCall(
+            "GET",
+            "/v1/internal/federation/history",
+            query={
+                "site": site or None,
+                "service": service or None,
+                "since": since or None,
+                "until": until or None,
+            },
+            returns="HistoryReport",
+        )
 
     @operation
     def certificates(self) -> ApiCall[models.CertificatesReport]:

@@ -446,6 +446,32 @@ class HealthRow(Model):
     stable_since: str | None = json_field("StableSince")
 
 
+class HistoryEntry(Model):
+    """An object of `federation.history`."""
+
+    cause: str = json_field("Cause")
+    severity: str = json_field("Severity")
+    node: str = json_field("Node")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    reason: str = json_field("Reason")
+    began: str = json_field("Began")
+    until: str = json_field("Until")
+    end: str = json_field("End")
+    is_account: bool = json_field("IsAccount")
+    is_summary: bool = json_field("IsSummary")
+
+
+class HistoryReport(Model):
+    """An object of `federation.history`."""
+
+    datacenter: str = json_field("Datacenter")
+    primary_datacenter: str = json_field("PrimaryDatacenter")
+    since: str = json_field("Since")
+    until: str = json_field("Until")
+    sites: list[models.SiteEntries] = json_field("Sites")
+
+
 class Impact(Model):
     """An object of `federation.impact`."""
 
@@ -1075,6 +1101,14 @@ class ServiceRow(Model):
     drained: dict[str, int] = json_field("Drained")
 
 
+class SiteEntries(Model):
+    """An object of `federation.history`."""
+
+    name: str = json_field("Name")
+    unknown: list[models.UnknownPeriod] = json_field("Unknown")
+    entries: list[models.HistoryEntry] = json_field("Entries")
+
+
 class SiteFindings(Model):
     """An object of `federation.findings`."""
 
@@ -1134,33 +1168,11 @@ class Step(Model):
     commands: list[str] = json_field("Commands")
 
 
-class Timeline(Model):
+class UnknownPeriod(Model):
     """An object of `federation.history`."""
 
-    now: str = json_field("Now")
-    datacenters: list[models.TimelineSource] = json_field("Datacenters")
-    events: list[models.TimelineEvent] = json_field("Events")
-
-
-class TimelineEvent(Model):
-    """An object of `federation.history`."""
-
-    time: str = json_field("Time")
-    datacenter: str = json_field("Datacenter")
-    kind: str = json_field("Kind")
-    subject: str = json_field("Subject")
-    state: str = json_field("State")
-    detail: str = json_field("Detail")
-
-
-class TimelineSource(Model):
-    """An object of `federation.history`."""
-
-    name: str = json_field("Name")
-    view: str = json_field("View")
-    problem: models.Finding | None = json_field("Problem")
-    last_seen: str | None = json_field("LastSeen")
-    servers: list[str] = json_field("Servers")
+    began: str = json_field("Began")
+    until: str = json_field("Until")
 
 
 class UnusableGateway(Model):

@@ -12,7 +12,7 @@ from proconsul.domain import errors
 from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.federation.history import LastKnown, LastKnownRequest, ServerHistory
+from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.operator.types import RaftServer, leader_of
@@ -107,11 +107,6 @@ class ProbeClient:
         """Returns the details of one server, or of any if `node` is empty."""
         method = methods.INTERNAL_SERVER_DETAILS
         return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
-
-    async def history(self, datacenter: str, node: str) -> ProbeResult[ServerHistory]:
-        """Returns the history of one server, or of any if `node` is empty."""
-        method = methods.FEDERATION_HISTORY
-        return await self._report(method, datacenter, node, ServerHistory, RESPONSE_TIMEOUT_S)
 
     async def last_known(self) -> ProbeResult[LastKnown]:
         """Returns when a server of our datacenter last saw the others."""

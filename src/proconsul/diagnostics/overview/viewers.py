@@ -9,16 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 
 from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.live_matrix import REFRESH_S, LiveMatrix
+from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.servers import ServerOverviews
-from proconsul.diagnostics.overview.timeline import Timeline, collect
 from proconsul.domain.error_decoder import wrap_error
 from proconsul.domain.errors import DomainError, RetryElsewhereError
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.single_flight import SingleFlight, Spawn
+from proconsul.runtime.single_flight import Spawn
 
 TOKENS_MAX = 32
 
@@ -29,7 +27,6 @@ class Viewer:
 
     matrix: LiveMatrix
     servers: ServerOverviews
-    timeline: SingleFlight[Timeline]
     requests: int = 0
 
 
@@ -62,7 +59,4 @@ class Viewers:
                 )
             del self._viewers[idle[0]]
         client = ProbeClient(self._rpc, token, self._home)
-        timeline = SingleFlight.of_task(
-            "timeline", partial(collect, client), self._spawn, REFRESH_S
-        )
-        return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client), timeline)
+        return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client))

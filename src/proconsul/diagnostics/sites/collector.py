@@ -12,7 +12,7 @@ from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
@@ -48,24 +48,63 @@ class SiteCollector:
         self.own = OwnSite(parts)
         self.watch = SiteWatch(parts, self.own)
         self._routes = RouteProbes(parts)
+        self._outages: tuple[object, list[Outage]] = None, []
+        """The reports that were last compared, and the result."""
 
     async def findings(self, request: FindingsRequest, authorizer: Authorizer) -> FindingsReport:
         """Returns the findings of the requested sites, without the names that the token may not read.
 
         Raises `NoPathToDatacenterError` if the named site is unknown, or not visible from a branch.
         """
-        context = self._context
         known = self._known()
-        primary = context.config.identity.primary_datacenter
         results = await self._read_reports(request, known)
         shown = [request.site] if request.site else sorted(results)
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
-        is_branch = context.is_branch  # It does not know all datacenters.
-        routes_found = await self._probe_routes(request, silent.intersection(shown), reports)
-        outages = await compute(find_outages, reports, lambda n: is_branch or n in known, silent)
+        found = await self._of_sites(request, results, shown, known, authorizer)
+        outages = await self._find_outages(reports, known, silent)
         outages = [outage for outage in outages if outage.site in shown]
         may_read = await self._service_reader(request.token, authorizer, outages, reports)
+        for outage in outages:
+            found[outage.site].append(outage.finding(may_read))
+        last_seen = self._parts.recorder.last_seen
+        sites = (
+            _site(name, found[name], name in reports, last_seen.get(name, 0.0)) for name in shown
+        )
+        return FindingsReport(self._context.datacenter, await compute(tuple, sites))
+
+    async def current(self, *, all_sites: bool) -> dict[str, tuple[list[Finding], SiteReport | None]]:
+        """Follows all sites or only ours, and returns their unfiltered findings and their reports.
+
+        The findings are those of `findings`, except that none names a caller. So the permission for one
+        service decides later who may read it.
+        """
+        known = self._known()
+        request = FindingsRequest(follow=True)
+        if all_sites:
+            results = await self._read_reports(request, known)
+        else:
+            results = await self.watch.latest([self._context.datacenter])
+        reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
+        silent = {name for name, row in results.items() if row == NoReport()}
+        found = await self._of_sites(request, results, sorted(results), known, EVERYTHING)
+        for outage in await self._find_outages(reports, known, silent | self._parts.recorder.silent()):
+            found[outage.site].append(outage._replace(caller="").finding(lambda *_: True))
+        return {name: (findings, reports.get(name)) for name, findings in found.items()}
+
+    async def _of_sites(
+        self,
+        request: FindingsRequest,
+        results: Mapping[str, SiteReport | NoReport],
+        shown: Sequence[str],
+        known: set[str],
+        authorizer: Authorizer,
+    ) -> dict[str, list[Finding]]:
+        """Returns the findings of the `shown` sites, apart from the outages of services."""
+        primary = self._context.config.identity.primary_datacenter
+        reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
+        silent = {name for name in shown if results[name] == NoReport()}
+        routes_found = await self._probe_routes(request, silent, reports)
         found: dict[str, list[Finding]] = {name: [] for name in shown}
         for name in shown:
             result = results[name]
@@ -83,13 +122,18 @@ class SiteCollector:
             site = row.datacenter if row.datacenter in known else primary
             if site in found:
                 found[site].append(received(row, row.datacenter))
-        for outage in outages:
-            found[outage.site].append(outage.finding(may_read))
-        last_seen = self._parts.recorder.last_seen
-        sites = (
-            _site(name, found[name], name in reports, last_seen.get(name, 0.0)) for name in shown
-        )
-        return FindingsReport(context.datacenter, await compute(tuple, sites))
+        return found
+
+    async def _find_outages(
+        self, reports: Mapping[str, SiteReport], known: set[str], silent: set[str]
+    ) -> list[Outage]:
+        """Compares the reports only if they have changed, because the history asks all the time."""
+        is_branch = self._context.is_branch  # It does not know all datacenters.
+        inputs = reports, known, silent, is_branch
+        if inputs != self._outages[0]:
+            found = await compute(find_outages, reports, lambda n: is_branch or n in known, silent)
+            self._outages = inputs, found
+        return self._outages[1]
 
     async def _read_reports(
         self, request: FindingsRequest, known: set[str]

@@ -1,4 +1,4 @@
-"""`Status.Findings` and `Federation.Findings`. The code behind them is loaded with the first request."""
+"""The endpoints for the findings of sites and their history. The code behind them is loaded when needed."""
 
 from __future__ import annotations
 
@@ -6,6 +6,12 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.diagnosis.history import (
+    HistoryCopy,
+    HistoryCopyRequest,
+    HistoryReport,
+    HistoryRequest,
+)
 from proconsul.domain.diagnosis.site_report import (
     FindingsReport,
     FindingsRequest,
@@ -18,12 +24,17 @@ from proconsul.runtime.workers import load
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
+    from proconsul.diagnostics.history.keeper import HistoryKeeper
     from proconsul.diagnostics.sites.collector import SiteCollector
+
+START_S = 15.0
+"""The history begins so long after a server's start, which would otherwise be recorded as faults."""
 
 
 def site_findings(parts: SiteParts) -> Subsystem:
-    """Returns the endpoints, and the loop that follows the sites while requests ask for that."""
+    """Returns the endpoints, and the loops that follow the sites and keep their history."""
     created: asyncio.Future[SiteCollector] = asyncio.get_running_loop().create_future()
+    keepers: list[HistoryKeeper] = []
 
     async def collector() -> SiteCollector:
         await load("proconsul.diagnostics.sites.collector")
@@ -32,6 +43,29 @@ def site_findings(parts: SiteParts) -> Subsystem:
         if not created.done():
             created.set_result(SiteCollector(parts))
         return created.result()
+
+    async def keeper() -> HistoryKeeper:
+        await load("proconsul.diagnostics.history.reading")
+        from proconsul.diagnostics.history.keeper import HistoryKeeper
+
+        if not keepers:
+            keepers.append(HistoryKeeper(parts, collector))
+        await keepers[0].loaded
+        return keepers[0]
+
+    async def copy_history(request: HistoryCopyRequest, _call: Call) -> HistoryCopy:
+        return await (await keeper()).copies.respond(request)
+
+    async def history(request: HistoryRequest, call: Call) -> HistoryReport:
+        call.authorizer.require("operator:read")
+        source = await keeper()
+        from proconsul.diagnostics.history.reading import read_history
+
+        return await read_history(parts, source, request, call.authorizer)
+
+    async def keep_history() -> None:
+        await asyncio.sleep(START_S)
+        await (await keeper()).run()
 
     async def of_own_site(request: SiteReportRequest, _call: Call) -> SiteReport:
         return await (await collector()).own.respond(request)
@@ -47,6 +81,8 @@ def site_findings(parts: SiteParts) -> Subsystem:
         [
             Endpoint(methods.STATUS_FINDINGS, Cost.EVERYBODY, of_own_site, needs_token=False),
             Endpoint(methods.FEDERATION_FINDINGS, Cost.EVERYBODY, of_all_sites),
+            Endpoint(methods.STATUS_HISTORY, Cost.EVERYBODY, copy_history, needs_token=False),
+            Endpoint(methods.FEDERATION_FINDING_HISTORY, Cost.EVERYBODY, history),
         ],
-        loops={"site-findings": follow},
+        loops={"site-findings": follow, "finding-history": keep_history},
     )

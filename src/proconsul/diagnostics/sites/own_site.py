@@ -1,6 +1,7 @@
 """`Status.Findings`: the report of this server's datacenter. Any server makes it, also without a leader.
 
-It works only while there are requests, and sends nothing to other datacenters unless there is a fault.
+It works only while somebody asks, as the history does. It sends nothing to other datacenters
+unless there is a fault.
 """
 
 from __future__ import annotations
@@ -101,11 +102,13 @@ class OwnSite:
     async def _current(self, request: SiteReportRequest) -> SiteReport:
         context = self._context
         findings = () if request.only_services else await self._findings(request)
+        leader = self._parts.routes.leader()
         report = replace(
             await self._services,
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
             about_others=tuple(filter(self._is_of_other_site, findings)),
             default_allow=context.config.acl.allows_by_default,
+            leader=leader.node if leader else "",
         )
         return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
 

@@ -1,7 +1,7 @@
 """Keeps the latest report of each site, by one blocking call on the connection that the pings keep open.
 
-It follows the sites only while requests ask for that. A site whose link has failed is not called, and its
-last report is not used.
+It follows the sites only while requests or the history ask for that. A site whose link has failed is not
+called, and its last report is not used.
 """
 
 from __future__ import annotations

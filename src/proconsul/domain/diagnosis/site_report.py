@@ -1,6 +1,6 @@
 """What a site reports about itself, and the findings of all sites that follow from that (ADR 83).
 
-Consul has none of these types. Nothing is stored, and no decision about access or routes rests on them.
+Consul has none of these types. No decision about access or routes rests on them.
 """
 
 from __future__ import annotations
@@ -84,6 +84,8 @@ class SiteReport(GoStruct, frozen=True):
     """The default ACL policy of the site."""
     about_others: tuple[FindingRow, ...] = field(default=(), name="Lagging")
     """Its findings about other sites. Readers use only those of the primary."""
+    leader: str = ""
+    """The node of its leader, for the history. It is empty if there is none, and from 0.3.0."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
@@ -107,7 +109,8 @@ class SiteReport(GoStruct, frozen=True):
         """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
         findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
         others = sorted((row.datacenter, row.cause, row.node) for row in self.about_others)
-        content = ascii((findings, others, self.down, self.paths, self.serving, self.default_allow))
+        services = self.down, self.paths, self.serving
+        content = ascii((findings, others, services, self.default_allow, self.leader))
         return replace(
             self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1
         )

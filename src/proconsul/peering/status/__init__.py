@@ -1,1 +1,1 @@
-"""Diagnoses peerings, for `federation status`, `mesh why`, the timeline and the console."""
+"""Diagnoses peerings, for `federation status`, `mesh why`, the history and the console."""

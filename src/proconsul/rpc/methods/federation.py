@@ -7,6 +7,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
+from proconsul.domain.diagnosis import history as fh
 from proconsul.domain.diagnosis import site_report as sr
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
@@ -45,7 +46,6 @@ INTERNAL_FEDERATION_SURVEY = Method("Internal.FederationSurvey",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
 INTERNAL_FEDERATION_LINKS = Method("Internal.FederationLinks",
     f.ServerReportRequest, f.ServerReport, Routing.HERE)
-FEDERATION_HISTORY = Method("Federation.History", f.ServerReportRequest, f.ServerReport, Routing.HERE)
 FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.LastKnown, Routing.HERE)
 FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, Routing.HERE,
     branch=BranchAccess("Reports the names of its own services, and learns no others.",
@@ -57,6 +57,12 @@ STATUS_INSPECT = Method("Status.Inspect", f.InspectRequest, f.ServerReport, Rout
 STATUS_FINDINGS = Method("Status.Findings", sr.SiteReportRequest, sr.SiteReport, Routing.HERE,
     access=Access.SERVERS, is_synchronous=False, is_rate_limited=False, needs_state=False)
 FEDERATION_FINDINGS = Method("Federation.Findings", sr.FindingsRequest, sr.FindingsReport, Routing.HERE,
+    capability=Capability.SITE_FINDINGS, is_synchronous=False)
+STATUS_HISTORY = Method("Status.History", fh.HistoryCopyRequest, fh.HistoryCopy, Routing.HERE,
+    access=Access.SERVERS, capability=Capability.SITE_FINDINGS, is_synchronous=False,
+    is_rate_limited=False, needs_state=False)
+FEDERATION_FINDING_HISTORY = Method("Federation.FindingHistory",
+    fh.HistoryRequest, fh.HistoryReport, Routing.HERE,
     capability=Capability.SITE_FINDINGS, is_synchronous=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import (
     certificates,
     health,
@@ -15,10 +16,11 @@ from proconsul.domain.diagnosis.causes import (
     maintenance,
     replication,
     routes,
+    services,
     snapshots,
     storage,
 )
-from proconsul.domain.diagnosis.findings import FindingRow, declared_in
+from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     CallPath,
@@ -28,6 +30,7 @@ from proconsul.domain.diagnosis.site_report import (
 from proconsul.util.printable import plain_name, plain_text
 
 TARGETS_MAX = 32
+ACCOUNT_PERIODS_MAX = 50
 INSTANCES_MAX = 1 << 20
 OWN_CAUSES = {
     cause.code: cause
@@ -60,6 +63,7 @@ OWN_CAUSES = {
     )
 }
 """The causes that a branch may name. No remedy discloses a secret to it, or has a command for elsewhere."""
+_SERVICE_CAUSES = frozenset(cause.code for cause in declared_in(vars(services)))
 
 
 def quoted_reason(branch: str, reason: str) -> str:
@@ -87,7 +91,41 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         serving=report.serving and tuple(map(plain_name, report.serving)),
         about_others=(),
         default_allow=False,
+        leader=plain_name(report.leader),
     )
+
+
+def checked_account(copy: h.HistoryCopy, branch: str) -> h.HistoryCopy:
+    """Returns only the branch's history of itself, within limits, and with the causes that it may name."""
+    accounts = []
+    for history in copy.sites[:1]:
+        cut = history.episodes[: -h.EPISODES_MAX]
+        accounts.append(
+            h.SiteHistory(
+                branch,
+                history.observed[-ACCOUNT_PERIODS_MAX:],
+                tuple(_checked_episode(row, branch) for row in history.episodes[len(cut) :]),
+                max([history.complete_from_s, *(row.until_s for row in cut)]),
+            )
+        )
+    return h.HistoryCopy(copy.now_s, sites=tuple(accounts))
+
+
+def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
+    checked = replace(
+        row,
+        node=plain_name(row.node),
+        name=plain_name(row.name),
+        reason=quoted_reason(branch, row.reason[: h.REASON_CHARS_MAX]),
+    )
+    if row.cause in _SERVICE_CAUSES:
+        return replace(checked, kind="service")
+    if row.cause == h.NO_CONTACT:
+        return replace(checked, kind="site", severity=Severity.NOTE)
+    if row.cause == h.LEADER:
+        return replace(checked, kind="", name="", severity=Severity.NOTE)
+    cause = OWN_CAUSES.get(row.cause, health.BRANCH_REPORTS)
+    return replace(checked, cause=cause.code, kind="", name="")
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:

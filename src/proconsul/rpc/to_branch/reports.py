@@ -17,6 +17,7 @@ from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
 from proconsul.domain.diagnosis.findings import Component, declared_in
 from proconsul.domain.diagnosis.route_cause import Side
+from proconsul.domain.diagnosis.history import HistoryCopy
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.enrolment.agent_ca import Progress
 from proconsul.domain.federation.branch_rows import MACHINES_MAX
@@ -25,7 +26,7 @@ from proconsul.domain.federation.remedies import look_from_here, look_there, rem
 from proconsul.domain.federation.states import ServerReport
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.rpc.to_branch.findings import checked_site_report, quoted_reason
+from proconsul.rpc.to_branch.findings import checked_account, checked_site_report, quoted_reason
 from proconsul.util.errors import WireError
 from proconsul.util.printable import NAME_CHARS_MAX, plain_name, plain_text
 
@@ -36,13 +37,12 @@ SERIES_MAX = 400
 """The limit for a series in time, whose latest items are kept."""
 _DEPTH_MAX = 12
 _NUMBER_MAX = 1 << 53
-_SERIES = frozenset({"Changes", "PeerChanges", "Points"})
+_SERIES = frozenset({"Points"})
 _NAMES = frozenset({"Node", "ID", "ServiceID", "Address", "WanAddress", "Name", "Via", "Others"})
 _ABOUT_PEERS = methods.INTERNAL_PEERING_STATUS, methods.INTERNAL_UNFILTERED_PEERING_STATUS
 _ABOUT_LINKS = (
     methods.INTERNAL_FEDERATION_SURVEY,
     methods.INTERNAL_FEDERATION_LINKS,
-    methods.FEDERATION_HISTORY,
 )
 """These name other datacenters. Their readers take only the branch itself and its links from them."""
 
@@ -55,6 +55,8 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
         return response and quoted_reason(branch, response)
     if isinstance(response, SiteReport):
         return checked_site_report(response, branch)
+    if isinstance(response, HistoryCopy):
+        return checked_account(response, branch)
     if isinstance(response, MachineContacts):
         return _checked_contacts(response)
     if isinstance(response, Progress):

@@ -17,11 +17,11 @@ NEEDS = {
         ACL.Apply ACL.List Enrolment.Site Invitation.Create Invitation.Revoke Machines.ReturnTokens
         {MANAGEMENT}""",
     "operator:read": """
-        FederationState.Get FederationState.List Federation.History Federation.Inspect Federation.Primary
+        FederationState.Get FederationState.List Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
         Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts
-        Federation.Findings""",
+        Federation.Findings Federation.FindingHistory""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet

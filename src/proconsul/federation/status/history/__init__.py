@@ -1,1 +1,1 @@
-"""What each server remembers for an outage: the federation's changes, and the services of others."""
+"""What each server remembers for an outage: when it last saw the others, and their services."""

@@ -1,23 +1,14 @@
-"""The endpoints of the history, which Consul does not have. They work without a leader."""
+"""What a server last knew of other datacenters. Consul lacks these endpoints."""
 
 from __future__ import annotations
 
-from functools import partial
-
-from msgspec.structs import replace
-
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.federation import history as h
-from proconsul.domain.federation.states import ServerReport, ServerReportRequest
-from proconsul.domain.golang.json import to_json
-from proconsul.federation.status.endpoints import ReportRelay
-from proconsul.federation.status.history.peers import PeerRecorder
-from proconsul.federation.status.history.recorder import SAMPLE_S, Recorder
+from proconsul.federation.status.history.recorder import Recorder
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.runtime.single_flight import SingleFlight
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.steps import filter_rows
@@ -25,21 +16,11 @@ from proconsul.util.steps import filter_rows
 
 def history(
     context: ServerContext,
-    relay: ReportRelay,
     tokens: TokenResolver,
     recorder: Recorder,
-    peers: PeerRecorder,
     names: ServiceNames,
 ) -> Subsystem:
     """Returns the endpoints, and the loops that every server runs."""
-
-    async def make_report(with_peers: bool) -> ServerReport:  # noqa: ASYNC124 - it runs as a task
-        found = replace(recorder.report(), peer_changes=peers.changes if with_peers else [])
-        return ServerReport(to_json(found).decode())
-
-    async def report(request: ServerReportRequest, call: Call) -> ServerReport:
-        own = reports[call.authorizer.peering_read()]
-        return await relay.answer(methods.FEDERATION_HISTORY, lambda: own, request, call)
 
     async def last_known(request: h.LastKnownRequest, _call: Call) -> h.LastKnown:
         """Filters the names as their own datacenter would. The list of datacenters needs no permission."""
@@ -63,15 +44,10 @@ def history(
             seen, visible, tuple(sorted(silent)), tuple(sorted(often_offline)), topology
         )
 
-    reports = {
-        shown: SingleFlight.of_task("history", partial(make_report, shown), context.spawn, SAMPLE_S)
-        for shown in (False, True)
-    }
     return Subsystem(
         [
-            Endpoint(methods.FEDERATION_HISTORY, Cost.EVERYBODY, report),
             Endpoint(methods.FEDERATION_LAST_KNOWN, Cost.ROWS, last_known),
             Endpoint(methods.FEDERATION_SERVICE_NAMES, Cost.ROWS, names.respond),
         ],
-        loops={"history": recorder.run, "peer-history": peers.run, "service-names": names.run},
+        loops={"history": recorder.run, "service-names": names.run},
     )

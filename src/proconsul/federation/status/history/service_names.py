@@ -24,7 +24,7 @@ from proconsul.domain.federation.history import NameExchange, NameList, NameUpda
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.federation.status.history.files import HistoryFile
-from proconsul.federation.status.history.recorder import MEMBERS_MAX, Recorder
+from proconsul.federation.status.history.recorder import Recorder
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call
@@ -35,6 +35,7 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.federation")
 
+HUB_SERVERS_MAX = 16
 EXCHANGE_S = 10.0
 IDLE_ROUNDS = 5
 """While our own list stays the same, only one of so many rounds asks the primary."""
@@ -161,7 +162,7 @@ class ServiceNames:
             for server in self._router.servers(primary)
             if server.has(Capability.REPORTS)
         ]
-        return hubs[: MEMBERS_MAX if self._context.is_leader else 1]
+        return hubs[: HUB_SERVERS_MAX if self._context.is_leader else 1]
 
     async def _exchange(self, hub: Destination) -> None:
         here = self._context.datacenter

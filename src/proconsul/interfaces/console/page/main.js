@@ -26,7 +26,7 @@ import { policies, roles } from "./screens/policies.js";
 import { servers } from "./screens/servers.js";
 import { services } from "./screens/services.js";
 import { sessions } from "./screens/sessions.js";
-import { timeline } from "./screens/timeline.js";
+import { findingHistory } from "./screens/history.js";
 import { tokens } from "./screens/tokens.js";
 import { traffic } from "./screens/traffic.js";
 import { whatIf } from "./screens/what-if.js";
@@ -46,7 +46,7 @@ const MENU = [
     screens: [
       { name: "federation", label: "Federation", view: federation },
       { name: "peers", label: "Peers", view: peers },
-      { name: "timeline", label: "Timeline", view: timeline },
+      { name: "history", label: "History", view: findingHistory },
     ],
   },
   {

@@ -62,19 +62,32 @@ export interface Cause {
   Links: string[];
 }
 
-export interface Change {
-  Time: string;
-  Datacenter: string;
+export interface HistoryEntry {
+  Cause: string;
+  Severity: string;
+  Node: string;
   Kind: string;
-  Subject: string;
-  State: string;
-  Detail: string;
+  Name: string;
+  Reason: string;
+  Began: string;
+  Until: string;
+  End: string;
+  IsAccount: boolean;
+  IsSummary: boolean;
+}
+
+export interface SiteEntries {
+  Name: string;
+  Unknown: { Began: string; Until: string }[];
+  Entries: HistoryEntry[];
 }
 
 export interface History {
-  Now: string;
-  Datacenters: { Name: string; View: string; Problem: Finding | null; LastSeen: string | null }[];
-  Events: Change[];
+  Datacenter: string;
+  PrimaryDatacenter: string;
+  Since: string;
+  Until: string;
+  Sites: SiteEntries[];
 }
 
 export interface Hop extends Finding {

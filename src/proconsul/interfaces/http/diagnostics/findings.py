@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from proconsul.diagnostics.sites.exposition import expose_findings
+from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.diagnosis.site_report import FindingsRequest
-from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.domain.errors import NoPathToDatacenterError, UnknownMethodError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.json_body import report_as_rows
@@ -13,6 +14,7 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
+from proconsul.util.clock import parse_moment
 from proconsul.util.printable import plain_name
 
 
@@ -31,6 +33,34 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
             f"{api.config.datacenter} gets no findings of a site {plain_name(request.site)}:"
             " `proconsul catalog datacenters` lists the names, and a branch sees only itself"
         ) from None
+    return api.json(req, report_as_rows(report))
+
+
+async def history(api: HttpApi, req: ApiRequest) -> Response:
+    """Lists when the findings of each site began and ended."""
+    for name in ("since", "until"):
+        try:
+            parse_moment(req.first(name), 0)
+        except ValueError:
+            raise refused(
+                f"{name} must be a duration such as 24h, or a time such as 2027-01-03T22:00:00Z"
+            ) from None
+    request = HistoryRequest(
+        token=api.token(req),
+        site=req.first("site").lower(),
+        service=req.first("service"),
+        since=req.first("since"),
+        until=req.first("until"),
+    )
+    try:
+        report = await api.agent.rpc(methods.FEDERATION_FINDING_HISTORY, request)
+    except NoPathToDatacenterError:
+        raise refused(
+            f"{api.config.datacenter} has no history of a site {plain_name(request.site)}:"
+            " only the primary has that of other sites, and `proconsul catalog datacenters` lists them"
+        ) from None
+    except UnknownMethodError:  # Remove in 0.5.0.
+        raise refused("a server of 0.3.0 keeps no history of findings: upgrade the servers") from None
     return api.json(req, report_as_rows(report))
 
 

@@ -1,4 +1,4 @@
-"""The matrix, the history, the path test, and the reports on servers and peers."""
+"""The matrix, the path test, and the reports on servers and peers."""
 
 from __future__ import annotations
 
@@ -55,16 +55,6 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
     await load("proconsul.diagnostics.overview.viewers")
     with api.viewers.of(token) as viewer:
         return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
-
-
-async def history(api: HttpApi, req: ApiRequest) -> Response:
-    """Lists the recent changes of links, leaders, servers, gateways and the primary."""
-    token = await _operator_token(api, req)
-    await load("proconsul.diagnostics.overview.viewers")
-    with api.viewers.of(token) as viewer:
-        found = await viewer.timeline
-    tree = {"Now": found.now, "Datacenters": Rows(found.datacenters), "Events": Rows(found.events)}
-    return api.json(req, tree)
 
 
 async def links(api: HttpApi, req: ApiRequest) -> Response:

@@ -213,14 +213,21 @@ OPERATIONS = (
     ApiOperation(
         id="federation.history",
         route="GET /v1/internal/federation/history",
-        handler=probes.history,
+        handler=Deferred("proconsul.interfaces.http.diagnostics.findings", "history"),
         cost=Cost.EVERYBODY,
         description=(
-            "Lists the recent changes of links, leaders, servers, gateways and the primary. [The "
+            "Lists when the findings of each site began and ended. [The "
             "history](federation-api.md#the-history) describes the response."
         ),
         needs=["operator:read"],
-        returns=Deferred("proconsul.diagnostics.overview.timeline", "Timeline"),
+        acl_note="It names only the services and peers that the token may read.",
+        parameters=[
+            QueryParameter("site", str, "The only datacenter whose history is needed"),
+            QueryParameter("service", str, "The only service whose findings are needed"),
+            QueryParameter("since", str, "A duration before now, or a time in RFC 3339"),
+            QueryParameter("until", str, "The end of the period, in the same form"),
+        ],
+        returns=Deferred("proconsul.domain.diagnosis.history", "HistoryReport"),
     ),
     ApiOperation(
         id="federation.certificates",

@@ -1,4 +1,4 @@
-"""Real servers remember changes and the services of other datacenters, with ACLs in default deny."""
+"""Real servers remember other datacenters and their services, with ACLs in default deny."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from typing import Any
 
 import pytest
 
-from proconsul.diagnostics.overview.client import ProbeClient
-from proconsul.diagnostics.overview.timeline import Timeline, collect
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import history as h
-from proconsul.federation.status.history import endpoints, recorder, service_names
+from proconsul.federation.status.history import recorder, service_names
 from proconsul.federation.status.history.files import HistoryFile
 from proconsul.federation.transport import links
 from proconsul.rpc import methods
@@ -27,12 +26,7 @@ def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("POLL_S", "QUIET_S", "FAILING_INTERVAL_S"):
         monkeypatch.setattr(links, name, 0.05)
     monkeypatch.setattr(recorder, "SAMPLE_S", 0.05)
-    monkeypatch.setattr(endpoints, "SAMPLE_S", 0.0)
     monkeypatch.setattr(service_names, "EXCHANGE_S", 0.05)
-
-
-async def timeline(running: Federation, token: str = MASTER) -> Timeline:
-    return await collect(ProbeClient(running.servers["dc1"].call, token, "dc1"))
 
 
 async def last_known(running: Federation, requested: str, token: str = MASTER) -> h.LastKnown:
@@ -76,8 +70,6 @@ async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_pa
             (await token_for(running, "local", everything, local=True), []),
         ):
             assert (await last_known(running, "dc1", token)).services == visible
-            refused = await timeline(running, token)
-            assert (refused.datacenters[0].view, refused.events) == ("denied", [])
             with pytest.raises(PermissionDeniedError):
                 await running.servers["dc1"].call(
                     methods.FEDERATION_SERVICE_NAMES, h.NameExchange(token)
@@ -85,12 +77,12 @@ async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_pa
 
 
 @pytest.mark.slow
-async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
+async def test_the_last_contact_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
     tmp_path: Path,
 ) -> None:
     events = tmp_path / "dc1/history/events.json"
     async with federation(tmp_path) as running:
-        await is_saved(events, '"Subject":"dc2","State":"works"')
+        await is_saved(events, '"dc2"')
         await is_saved(events.with_name("services.json"), "consul")
         written = {path: path.stat().st_mtime_ns for path in events.parent.glob("*.json")}
         await asyncio.sleep(0.3)
@@ -99,16 +91,15 @@ async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_writ
         await running.promote("dc2")
         await running.agree_on("dc2")
         await running.stop("dc2")
-        await is_saved(events, '"Subject":"dc2","State":"fails"')
-        before = await timeline(running)
+        recorder_before = running.servers["dc1"].federation.recorder
+        await until(lambda: "dc2" in recorder_before.silent())
+        await is_saved(events, str(seen_s := recorder_before.last_seen["dc2"]))
         await running.restart("dc1")
-        after = await timeline(running)
-    assert set(before.events) < set(after.events)
-    assert after.datacenters[1].last_seen == before.datacenters[1].last_seen is not None
-    found = [(row.kind, row.subject, row.state, row.detail) for row in after.events]
-    assert found.index(("primary", "dc1", "works", "planned")) < found.index(
-        ("link", "dc2", "fails", "")
-    )
+        server = running.servers["dc1"]
+        await until(lambda: server.federation.recorder.last_seen == {"dc2": seen_s})
+        report = await server.call(methods.FEDERATION_FINDING_HISTORY, HistoryRequest(token=MASTER))
+    reasons = [entry.reason for entry in report.sites[0].entries]
+    assert "dc2 replaced dc1 as the primary (planned)" in reasons
 
 
 @pytest.mark.extended
@@ -131,16 +122,6 @@ async def test_an_idle_exchange_sends_one_digest_and_still_notices_a_change(
             "dc3", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=service
         )
         await is_saved(tmp_path / "dc2/history/services.json", "late")
-
-
-async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path: Path) -> None:
-    gateway = NodeService(kind="mesh-gateway", id="odd\udcff", service="web", port=1)
-    async with federation(tmp_path, 1) as running:
-        await running.rpc(
-            "dc1", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=gateway
-        )
-        await is_saved(tmp_path / "dc1/history/events.json", "n/odd")
-        assert "n/odd\ufffd" in {event.subject for event in (await timeline(running)).events}
 
 
 async def test_a_damaged_file_and_a_failed_write_are_only_logged(

@@ -76,7 +76,7 @@ function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
       ${!Links.length && State === "degraded" && html`<p class="muted">${Problem.Cause === "detour" ? "Calls arrive, except in the gateway mode remote." : "It cuts no link between datacenters."}</p>`}
       <p>
         ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}
-        ${anchor(link("timeline"), "When did it begin?")}
+        ${anchor(link("history"), "When did it begin?")}
       </p>
     </details>`;
 }

@@ -1,0 +1,100 @@
+"""`federation history`: when the findings of the sites began and ended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
+from proconsul.cli.reports import decode_report
+from proconsul.config.goflags import Parsed, string_flag
+from proconsul.domain.diagnosis import history as h
+from proconsul.util.clock import parse_rfc3339
+from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.goduration import format_duration
+from proconsul.util.printable import printable
+
+NAMES_MAX = 5
+_STATES = h.LEADER, h.TRUST_BUNDLE
+"""A site always has these events, so only their changes are printed."""
+
+
+@command(
+    string_flag("service", "Shows only this service, and the faults of its sites' servers and links."),
+    string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
+    string_flag("until", "The end, in the same form. The default is now."),
+    JSON_FLAG,
+    *CLIENT_FLAGS,
+    usage="[options] [SITE]",
+)
+def show(parsed: Parsed) -> int:
+    """Prints when the findings of each site began and ended, including the outages of services,
+    and when nobody observed a site. The primary has the history of all sites, and every other
+    site has its own. Times are in UTC. The exit status is 0 whatever the history contains.
+
+    $ proconsul federation history
+    $ proconsul federation history -service till -since 168h shop2
+    $ proconsul federation history -since 2027-01-03T22:00:00Z -until 2027-01-04T06:00:00Z
+    """
+    if len(parsed.args) > 1:
+        raise UsageError("Name at most one site")
+    with error_prefix("Error reading the history"):
+        response = connect(parsed).federation.history(
+            site="".join(parsed.args) or None,
+            service=parsed["service"] or None,
+            since=parsed["since"] or None,
+            until=parsed["until"] or None,
+        )
+        report = decode_report(response.raw, h.HistoryReport)
+    out_result(parsed, response.raw, "\n".join(map(printable, _lines(report))))
+    return 0
+
+
+def _lines(report: h.HistoryReport) -> Iterator[str]:
+    """Sites with the same lines share them, as after a restart of the hub."""
+    yield f"From {_moment(report.since)} to {_moment(report.until)} (UTC):"
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for site in report.sites:
+        groups.setdefault(tuple(line for _, line in sorted(_rows(site))), []).append(site.name)
+    quiet = groups.pop((), [])
+    for lines, names in groups.items():
+        yield from ("", f"{_listed(names)}:", *lines)
+    if quiet:
+        yield from ("", f"Observed all the time, with nothing to show: {_listed(quiet)}.")
+    if report.datacenter != report.primary_datacenter:
+        yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
+
+
+def _rows(site: h.SiteEntries) -> Iterator[tuple[str, str]]:
+    for gap in site.unknown:
+        yield _row(gap.began, _length(gap), "unknown: nobody observed the site")
+    states: dict[tuple[str, str], str] = {}
+    for entry in site.entries:
+        text = f"{entry.severity} ({entry.cause}): {entry.reason}"
+        text += " [the site's own account]" if entry.is_account else ""
+        text += " [repeatedly in this time]" if entry.is_summary else ""
+        if entry.cause in _STATES:
+            if states.get((entry.cause, entry.name), entry.node) != entry.node or entry.is_summary:
+                yield _row(entry.began, "", text)
+            states[entry.cause, entry.name] = entry.node
+        elif entry.cause == h.PROMOTION:
+            yield _row(entry.began, "", text)
+        else:
+            suffix = {"ongoing": " so far", "unknown": " or more"}.get(entry.end, "")
+            yield _row(entry.began, _length(entry) + suffix, text)
+
+
+def _row(began: str, length: str, text: str) -> tuple[str, str]:
+    return began, f"  {_moment(began)}  {length:<17}  {text}"
+
+
+def _length(period: h.HistoryEntry | h.UnknownPeriod) -> str:
+    return format_duration(parse_rfc3339(period.until) - parse_rfc3339(period.began))
+
+
+def _moment(time: str) -> str:
+    return time.replace("T", " ").removesuffix("Z")
+
+
+def _listed(names: list[str]) -> str:
+    rest = len(names) - NAMES_MAX
+    return ", ".join(names[:NAMES_MAX]) + (f" and {rest} more" if rest > 0 else "")

@@ -1,0 +1,1 @@
+"""The findings of sites over time: how servers record, keep, copy and show them (ADR 92)."""

@@ -1,0 +1,145 @@
+"""`Status.History`: the servers of a datacenter copy each other's histories, and sites send their accounts.
+
+So the history outlives the server that recorded it, and a site that was cut off fills its gap at the hub.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.base import decode, encode
+from proconsul.domain.diagnosis import history as h
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.rpc import methods
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.errors import complete_by
+from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+SITES_PER_RESPONSE = 10
+COPY_TIMEOUT_S = 3.0
+ACCOUNT_TIMEOUT_S = 15.0
+REFUSED_RETRY_S = 600.0
+SKEW_S_MAX = 3
+"""A smaller difference between two clocks may be the delay of the response."""
+
+
+class HistoryCopies:
+    """Serves and fetches copies. Await `refresh` to get what the other servers of this datacenter have."""
+
+    def __init__(self, parts: SiteParts, store: HistoryStore) -> None:
+        self._parts = parts
+        self._context = parts.context
+        self._store = store
+        self._clock = asyncio.get_running_loop().time
+        self._epoch = secrets.randbits(48) | 1 << 48
+        self._positions: dict[str, h.HistoryCopyRequest] = {}
+        self._refused_until: dict[str, float] = {}
+        self.refresh = SingleFlight.of_task("history-copies", self._copy, parts.context.spawn, 1.0)
+        self.recorded: dict[str, h.SiteHistory] = {}
+        """The current parts that this server extends itself."""
+
+    def now_s(self) -> int:
+        return self._context.unix_ns() // 10**9
+
+    async def respond(self, request: h.HistoryCopyRequest) -> h.HistoryCopy:
+        """Raises `PermissionDeniedError` if ACLs are enabled, but callers need not prove to be servers."""
+        config = self._context.config
+        if config.acl.enabled and not config.verifies_calling_servers:
+            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        if request.account_since_s is not None:
+            await self.refresh
+            return h.HistoryCopy(self.now_s(), sites=(self._account(request.account_since_s),))
+        store = self._store
+        known = request.version if request.epoch == self._epoch else 0
+        changed = sorted((at, name) for name, at in store.versions.items() if at > known)
+        batch = changed[:SITES_PER_RESPONSE]
+        return h.HistoryCopy(
+            epoch=self._epoch,
+            version=batch[-1][0] if batch else known,
+            has_more=batch != changed,
+            sites=tuple(store.settled[name] for _, name in batch),
+            # A current part claims that the site was observed, so it must not overtake the findings.
+            current=tuple(self.recorded.values()) if batch == changed else (),
+        )
+
+    def _account(self, since_s: int) -> h.SiteHistory:
+        own = self._store.read(self._context.datacenter)
+        return replace(
+            own,
+            observed=tuple(period for period in own.observed if period[1] >= since_s),
+            episodes=tuple(row for row in own.episodes if row.until_s >= since_s),
+        )
+
+    async def fetch_account(self, name: str, gap: h.Period) -> bool:
+        """Adds a site's own account of the gap. Returns False if another attempt may succeed."""
+        parts = self._parts
+        servers = sorted(parts.routes.servers(name), key=parts.network.pings.silence_s)
+        if not servers:
+            return False
+        was_branch = self._context.membership.roles.is_branch(name)
+        # Its clock may be behind ours.
+        request = h.HistoryCopyRequest(account_since_s=max(0, gap[0] - 3600))
+        try:
+            response = await self._call(servers[0], request, ACCOUNT_TIMEOUT_S)
+        except (UnknownMethodError, PermissionDeniedError):
+            return True
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to fetch a site's history: site=%s error=%s", name, error)
+            return False
+        if self._context.membership.roles.is_branch(name) != was_branch:
+            return False  # The response was not checked.
+        ahead_s = response.now_s - self.now_s()
+        ahead_s = ahead_s if abs(ahead_s) > SKEW_S_MAX else 0
+        for account in response.sites[:1]:
+            self._store.add(h.accepted_account(replace(account, name=name), gap, ahead_s))
+        return True
+
+    async def _copy(self) -> None:
+        own = self._context.config.identity.node_name
+        others = {
+            server.node: server.destination
+            for server in self._parts.network.router.servers(self._context.datacenter)
+            if server.node != own and server.has(methods.STATUS_HISTORY.capability)
+        }
+        self._positions = {node: row for node, row in self._positions.items() if node in others}
+        self._refused_until = {
+            node: until for node, until in self._refused_until.items() if until > self._clock()
+        }
+        due = sorted(others.keys() - self._refused_until.keys())
+        await run_concurrently("copies", (self._copy_from(node, others[node]) for node in due))
+
+    async def _copy_from(self, node: str, server: Destination) -> None:
+        try:
+            while True:
+                request = self._positions.get(node, h.HistoryCopyRequest())
+                response = await self._call(server, request, COPY_TIMEOUT_S)
+                for history in response.sites:
+                    self._store.add(history)
+                for current in response.current:
+                    if current.name not in self.recorded and not self._context.is_leader:
+                        self._store.extend(current)
+                self._positions[node] = h.HistoryCopyRequest(response.epoch, response.version)
+                if not response.has_more:
+                    return
+        except (UnknownMethodError, PermissionDeniedError):  # 0.3.0 lacks it. Remove in 0.5.0.
+            self._refused_until[node] = self._clock() + REFUSED_RETRY_S
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to copy the history: server=%s error=%s", node, error)
+
+    async def _call(
+        self, server: Destination, request: h.HistoryCopyRequest, timeout_s: float
+    ) -> h.HistoryCopy:
+        deadline = self._clock() + timeout_s
+        name = methods.STATUS_HISTORY.name
+        call = self._parts.routes.send(server, name, encode(request), deadline)
+        return decode(await complete_by(deadline, call), h.HistoryCopy)

@@ -1,0 +1,135 @@
+"""The loops of the history. A leader records its own site, and the primary's leader records all sites.
+
+A server without a leader records only that, because it cannot tell its own isolation from other faults.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.history.copies import HistoryCopies
+from proconsul.diagnostics.history.recording import Look, Recording, episodes_of
+from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Severity
+from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.single_flight import SingleFlight
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.sites.collector import SiteCollector
+
+LOOK_S = 5.0
+COPY_S = 30.0
+ACCOUNT_ATTEMPTS_MAX = 5
+CONTACTS_MAX = 16
+"""How many silent neighbours a site records."""
+
+
+class HistoryKeeper:
+    """One server's history. Await `loaded` before using `store` or `copies`."""
+
+    def __init__(self, parts: SiteParts, collector: Callable[[], Awaitable[SiteCollector]]) -> None:
+        self._parts = parts
+        self._context = parts.context
+        self._collector = collector
+        self._clock = asyncio.get_running_loop().time
+        self.store = HistoryStore(parts.context.config.state_dir)
+        self.copies = HistoryCopies(parts, self.store)
+        self.loaded = SingleFlight.of_task(
+            "history-files", self.store.load, parts.context.spawn, float("inf")
+        )
+        self._recording = Recording(self.store)
+        self._gaps: dict[tuple[str, h.Period], int] = {}
+        """The gaps whose accounts are missing, with the number of failed attempts."""
+
+    async def run(self) -> None:
+        """Records, copies and saves until it is cancelled."""
+        await self.copies.refresh
+        async with TaskScope("history") as scope:
+            _ = scope.spawn("copies", self._copy())
+            _ = scope.spawn("accounts", self._fetch_accounts())
+            while True:
+                looks = await self._look()
+                for name in self._recording.record(looks, self.copies.now_s(), self._clock()):
+                    self._note_gap(name)
+                self.copies.recorded = self._recording.current
+                await self.store.save()
+                await asyncio.sleep(LOOK_S)
+
+    async def _look(self) -> dict[str, Look]:
+        context = self._context
+        here = context.datacenter
+        if self._parts.routes.leader() is None:
+            node = context.config.identity.node_name
+            finding = routes.NO_LEADER.found(f"the server {node} knows no leader", node=node)
+            return {here: Look([replace(row, is_leaderless=True) for row in episodes_of([finding])])}
+        if not context.is_leader:
+            return {}
+        sites = await (await self._collector()).current(all_sites=context.config.identity.is_primary)
+        if not context.is_leader:  # It may have been isolated, and have found all sites silent.
+            return {}
+        looks = {}
+        for name, (findings, report) in sites.items():
+            episodes = episodes_of(findings)
+            if report is None:
+                looks[name] = Look(episodes)
+                continue
+            if report.leader:
+                episodes.append(_event(h.LEADER, f"{report.leader} is the leader", report.leader))
+            heard_s = int(self._parts.recorder.last_seen.get(name, 0))
+            if name == here:
+                episodes += self._own_events()
+                heard_s = self.copies.now_s()
+            looks[name] = Look(episodes, heard_s, report.default_allow)
+        return looks
+
+    def _own_events(self) -> Iterator[h.Episode]:
+        """Yields the silent neighbours, for which the primary has findings, and the bundles of peers."""
+        context = self._context
+        if not context.config.identity.is_primary:
+            silent = self._parts.recorder.silent() - context.membership.roles.often_offline
+            for name in sorted(silent)[:CONTACTS_MAX]:
+                event = _event(h.NO_CONTACT, f"{context.datacenter} gets no response from {name}")
+                yield replace(event, kind="site", name=name)
+        for peering in context.store.peerings.all().value:
+            if bundle := context.store.peerings.bundle(peering.name).value:
+                content = ascii((bundle.trust_domain, sorted(bundle.root_pems or ())))
+                digest = hashlib.sha256(content.encode()).hexdigest()[:12]
+                reason = f"the peer {peering.name} has the trust bundle {digest}"
+                yield replace(_event(h.TRUST_BUNDLE, reason, digest), kind="peer", name=peering.name)
+
+    def _note_gap(self, name: str) -> None:
+        """Remembers the time before a site's new observed period, so that the site is asked about it."""
+        if name != self._context.datacenter:
+            ((began_s, _),) = self._recording.current[name].observed
+            for gap in h.gaps(self.store.read(name).observed, 0, began_s)[-1:]:
+                self._gaps[name, gap] = 0
+
+    async def _fetch_accounts(self) -> None:
+        """Asks one site at a time, since all of them have a gap after a restart of the hub."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            for (name, gap), attempts in list(self._gaps.items()):
+                is_done = await self.copies.fetch_account(name, gap)
+                self._gaps[name, gap] = attempts + 1
+                if is_done or attempts + 1 >= ACCOUNT_ATTEMPTS_MAX:
+                    del self._gaps[name, gap]
+
+    async def _copy(self) -> None:
+        while True:
+            await asyncio.sleep(COPY_S)
+            await self.copies.refresh
+            listed = {row.datacenter for row in self._context.membership.current.members()}
+            members = {self._context.datacenter, *listed, *self._parts.recorder.datacenters()}
+            await self.store.forget_former_sites(members)
+
+
+def _event(code: str, reason: str, node: str = "") -> h.Episode:
+    return h.Episode(code, Severity.NOTE, node, reason=reason)

@@ -1,0 +1,170 @@
+"""`Federation.FindingHistory`: selects from the histories what one token asks for and may read.
+
+Permissions are evaluated at the time of reading. Nothing is cached for a token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.history.keeper import HistoryKeeper
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.runtime.workers import compute
+from proconsul.util.clock import parse_moment, rfc3339
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
+
+FRESH_S = 45
+"""A history that was extended so recently describes the present. An idle site is heard every 20 s."""
+FUTURE_S = 60
+"""Later times were recorded by a wrong clock, and are not shown."""
+
+
+async def read_history(
+    parts: SiteParts, keeper: HistoryKeeper, request: h.HistoryRequest, authorizer: Authorizer
+) -> h.HistoryReport:
+    """Returns the report. Raises `NoPathToDatacenterError` if we keep no history of the named site."""
+    context = parts.context
+    await keeper.copies.refresh
+    store = keeper.store
+    names = {context.datacenter}
+    if not context.is_branch:
+        names.update(store.settled)
+    if context.config.identity.is_primary:
+        names.update(parts.recorder.datacenters())
+    if request.site and request.site not in names:
+        raise NoPathToDatacenterError
+    now_s = keeper.copies.now_s()
+    until_s = min(now_s, parse_moment(request.until, now_s) or now_s)
+    earliest_s = min(
+        (row.episodes[0].began_s for row in store.settled.values() if row.episodes), default=now_s
+    )
+    period = min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
+    sites = []
+    for name in [request.site] if request.site else sorted(names):
+        history = store.read(name)
+        may_read = await _permissions(parts, request.token, authorizer, history)
+        episodes = visible([*_joined(history), *_promotions(parts, name)], may_read, request.service)
+        recorded_s = _recorded_until(store.current.get(name), now_s)
+        sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
+    primary = context.config.identity.primary_datacenter
+    return h.HistoryReport(context.datacenter, primary, *map(_time, period), tuple(sites))
+
+
+def _recorded_until(current: h.SiteHistory | None, now_s: int) -> int:
+    """Returns the time up to which a site is being recorded, or 0 if nobody records it."""
+    if current is None:
+        return 0
+    ends = [*(until_s for _, until_s in current.observed), *(e.until_s for e in current.episodes)]
+    until_s = max(ends, default=0)
+    return until_s if abs(now_s - until_s) <= FRESH_S else 0
+
+
+def _joined(history: h.SiteHistory) -> Iterator[h.Episode]:
+    """Joins a site's account with the same finding that we have observed just before or after it."""
+    if not any(row.is_account for row in history.episodes):
+        yield from history.episodes
+        return
+    observed: dict[object, list[int]] = {}
+    for row in history.episodes:
+        if not row.is_account:
+            observed.setdefault(row.key, []).append(row.began_s)
+    for row in h.join_episodes(replace(row, is_account=False) for row in history.episodes):
+        is_observed = any(row.began_s <= at_s <= row.until_s for at_s in observed.get(row.key, ()))
+        yield replace(row, is_account=not is_observed)
+
+
+def _promotions(parts: SiteParts, site: str) -> Iterator[h.Episode]:
+    """They come from the replicated state, so every datacenter has them."""
+    context = parts.context
+    for row in context.membership.roles.history:
+        if site in (row.primary, context.datacenter):
+            manner = "forced" if row.forced else "planned"
+            reason = f"{row.primary} replaced {row.previous} as the primary ({manner})"
+            at_s = row.at_ns // 10**9
+            yield h.Episode(
+                h.PROMOTION, Severity.NOTE, reason=reason, began_s=at_s, until_s=at_s, is_open=False
+            )
+
+
+async def _permissions(
+    parts: SiteParts, token: str, authorizer: Authorizer, history: h.SiteHistory
+) -> Callable[[h.Episode], bool]:
+    """A service needs `service:read` as its site would decide it. If that is not known, it is hidden."""
+    of_site = authorizer if history.name == parts.context.datacenter else None
+    if of_site is None and any(row.kind == "service" for row in history.episodes):
+        with suppress(ProconsulError):
+            of_site = await parts.tokens.resolve_in(
+                history.name, token, default_allow=history.default_allow
+            )
+
+    def may_read(episode: h.Episode) -> bool:
+        if episode.kind == "service":
+            return of_site is not None and of_site.service_read(episode.name)
+        return episode.kind != "peer" or authorizer.peering_read()
+
+    return may_read
+
+
+def visible(
+    episodes: Sequence[h.Episode], may_read: Callable[[h.Episode], bool], service: str
+) -> list[h.Episode]:
+    """Returns the episodes without the names that the reader may not see.
+
+    A hidden finding keeps its cause and its time, so that the site does not look healthy. But it never
+    matches `service`, because the reader could then guess its name. A request for a service also gets the
+    site's faults that concern no service or peer, since a till is also down while its shop has no power.
+    """
+    shown = []
+    for row in episodes:
+        is_readable = may_read(row)
+        is_named = is_readable and row.kind == "service" and go_lower(row.name) == go_lower(service)
+        if service and not (is_named or (not row.kind and row.severity.is_fault)):
+            continue
+        if is_readable:
+            shown.append(row)
+        elif row.cause != h.TRUST_BUNDLE:
+            reason = f"it concerns a {row.kind} that the token may not read"
+            shown.append(replace(row, node="", name="", reason=reason))
+    return shown
+
+
+def entries_of(
+    history: h.SiteHistory, episodes: Sequence[h.Episode], period: h.Period, recorded_s: int, now_s: int
+) -> h.SiteEntries:
+    """Returns the entries that overlap the period. `recorded_s` is 0 unless the site is being recorded."""
+    known = h.known_periods(history)
+    if any(until_s == recorded_s for _, until_s in known):  # Its report counts while it responds.
+        known = sorted([*known, (recorded_s, now_s)])
+    unobserved = h.gaps(known, 0, now_s + FUTURE_S)
+    parts = (
+        part
+        for row in episodes
+        if row.began_s <= now_s + FUTURE_S
+        for part in (h.clipped(row, unobserved) if row.is_leaderless else [row])
+    )
+    entries = []
+    for row in sorted(parts, key=lambda row: row.began_s):
+        is_ongoing = row.is_open and 0 < recorded_s <= row.until_s
+        until_s = max(now_s, row.began_s) if is_ongoing else row.until_s
+        if row.began_s <= period[1] and until_s >= period[0]:
+            subject = row.cause, row.severity, row.node, row.kind, row.name, row.reason
+            end = "ongoing" if is_ongoing else "unknown" if row.is_open else "ended"
+            entries.append(
+                h.HistoryEntry(
+                    *subject, _time(row.began_s), _time(until_s), end, row.is_account, row.is_summary
+                )
+            )
+    unknown = (h.UnknownPeriod(*map(_time, gap)) for gap in h.gaps(known, *period))
+    return h.SiteEntries(history.name, tuple(unknown), tuple(entries))
+
+
+def _time(unix_s: int) -> str:
+    return rfc3339(max(1, unix_s)) or ""

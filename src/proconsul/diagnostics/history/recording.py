@@ -1,0 +1,99 @@
+"""Turns repeated looks at the findings of sites into episodes. It decides no finding, and does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.history import REASON_CHARS_MAX, Episode, Period, SiteHistory
+from proconsul.util.printable import printable
+
+PAUSE_S_MAX = 30
+"""After a longer pause between two looks, the time between them is unknown."""
+CLOCK_STEP_S_MAX = 5
+
+
+class Look(NamedTuple):
+    """What holds for one site now. The times of the episodes are not set yet."""
+
+    episodes: Sequence[Episode]
+    heard_s: int | None = None
+    """When the site was last heard, or None if it does not report."""
+    default_allow: bool = False
+
+
+class Recording:
+    """Extends the current part of each site's history in the store."""
+
+    def __init__(self, store: HistoryStore) -> None:
+        self._store = store
+        self._looked_s = 0
+        self._looked_at = 0.0
+        self.current: dict[str, SiteHistory] = {}
+        """The parts that the last look has extended."""
+
+    def record(self, looks: Mapping[str, Look], now_s: int, monotonic_s: float) -> list[str]:
+        """Records a look at these sites. Returns those whose observation has begun with it.
+
+        The previous look holds until this one, but only as far as the site was heard. A shop that loses its
+        power at 02:00:00 is found silent at 02:00:25. Its observed period ends with its last packet, so the
+        25 s are unknown. A pause of this server, or a step of its clock, ends all periods in the same way.
+        """
+        elapsed_s = monotonic_s - self._looked_at
+        if elapsed_s > PAUSE_S_MAX or abs(now_s - self._looked_s - elapsed_s) > CLOCK_STEP_S_MAX:
+            self.current = {}
+        self._looked_s = now_s
+        self._looked_at = monotonic_s
+        previous = self.current
+        self.current = {}
+        began = []
+        for name, look in looks.items():
+            before = previous.get(name, SiteHistory(name))
+            self.current[name] = self._advance(before, look, now_s)
+            self._store.extend(self.current[name])
+            if look.heard_s is not None and not before.observed:
+                began.append(name)
+        return began
+
+    def _advance(self, before: SiteHistory, look: Look, now_s: int) -> SiteHistory:
+        at_s = now_s
+        observed: tuple[Period, ...] = ()
+        if look.heard_s is not None:
+            began_s, until_s = before.observed[0] if before.observed else (now_s, now_s)
+            at_s = max(until_s, min(look.heard_s, now_s))
+            observed = ((began_s, at_s),)
+        has_vanished = bool(before.observed) and not observed
+        held = {} if has_vanished else {row.key: row for row in before.episodes}
+        present = {row.key: row for row in look.episodes}
+        ended = [
+            replace(row, until_s=at_s, is_open=False)
+            for key, row in held.items()
+            if key not in present
+        ]
+        if ended:
+            self._store.add(SiteHistory(before.name, episodes=tuple(ended)))
+        episodes = (
+            replace(held.get(key) or replace(row, began_s=at_s), until_s=at_s)
+            for key, row in present.items()
+        )
+        default_allow = look.default_allow if observed else before.default_allow
+        return SiteHistory(before.name, observed, tuple(episodes), default_allow=default_allow)
+
+
+def episodes_of(findings: Iterable[Finding]) -> list[Episode]:
+    """Returns an episode without times for each finding. Remedies are not kept, since they become wrong."""
+    return [
+        Episode(
+            cause=row.cause.code,
+            severity=row.severity,
+            node=printable(row.node),
+            kind="peer" if row.peer else "service" if row.service else "",
+            name=printable(row.peer or row.service),
+            reason=printable(row.reason[:REASON_CHARS_MAX]),
+        )
+        for row in findings
+    ]

@@ -1,0 +1,116 @@
+"""One server's histories, in memory and in its data directory. They are not in Raft.
+
+Each site has a settled part, whose file is written when a finding begins or ends, and a current part, which
+only grows longer. The current parts of all sites are the mark, which is written every five minutes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.history import SiteHistory, merge, trim
+from proconsul.federation.status.history.files import HistoryFile
+
+MARK_S = 300.0
+FORMER_SITES_MAX = 64
+"""How many sites keep their history after they have left the federation."""
+
+
+class HistoryStore:
+    """Without a directory, or with a full disk, the histories are only in memory."""
+
+    def __init__(self, data_dir: Path | None) -> None:
+        self._data_dir = data_dir
+        self._clock = asyncio.get_running_loop().time
+        self._files: dict[str, HistoryFile[SiteHistory]] = {}
+        self._mark = HistoryFile(data_dir, "mark.json", list[SiteHistory])
+        self._marked_at = self._clock()
+        self.settled: dict[str, SiteHistory] = {}
+        self.current: dict[str, SiteHistory] = {}
+        self.version = 0
+        self.versions: dict[str, int] = {}
+        """The `version` at which each settled part last changed."""
+
+    def read(self, name: str) -> SiteHistory:
+        """Returns all that is known about a site."""
+        current = self.current.get(name, SiteHistory(name))
+        whole = merge(current, self.settled.get(name, current))
+        return replace(whole, default_allow=current.default_allow)
+
+    def add(self, *parts: SiteHistory) -> None:
+        """Merges parts of one site's history into its settled part."""
+        name = parts[0].name
+        before = self.settled.get(name)
+        after = trim(merge(before or parts[0], *parts))
+        if after != before:
+            self.settled[name] = after
+            self.version += 1
+            self.versions[name] = self.version
+            self._file(name).is_outdated = True
+
+    def extend(self, current: SiteHistory) -> None:
+        """Replaces a site's current part. If it has only grown longer, no file becomes outdated."""
+        before = self.current.get(current.name)
+        self.current[current.name] = current
+        self._mark.is_outdated |= current != before
+        if before is None or _beginnings(before) != _beginnings(current):
+            self.add(current, before or current)
+
+    async def load(self) -> None:
+        """Reads the files. Damaged ones are ignored, so their time is unknown."""
+        if self._data_dir is None:
+            return
+        directory = self._data_dir / "history/sites"
+        for path in await asyncio.to_thread(lambda: sorted(directory.glob("*.json"))):
+            file = HistoryFile(self._data_dir, f"sites/{path.name}", SiteHistory)
+            if history := await file.load():
+                self.add(history)
+                self._file(history.name).is_outdated = False
+        for current in await self._mark.load() or ():
+            self.extend(current)
+
+    async def save(self) -> None:
+        """Writes the files that have changed, and the mark if it is due."""
+        for name, file in list(self._files.items()):
+            await file.save(self.settled[name])
+        if self._clock() - self._marked_at >= MARK_S:
+            self._marked_at = self._clock()
+            # A site whose file lacks a finding must not be marked as observed.
+            saved = (row for row in self.current.values() if not self._file(row.name).is_outdated)
+            await self._mark.save([_without_reasons(row) for row in saved])
+
+    async def forget_former_sites(self, members: Collection[str]) -> None:
+        """Keeps the `FORMER_SITES_MAX` other sites that were observed last."""
+        former = self.settled.keys() - members
+        ranked = sorted(former, key=lambda name: (self.settled[name].observed[-1:], name))
+        for name in ranked[:-FORMER_SITES_MAX]:
+            for table in (self.settled, self.current, self.versions, self._files):
+                table.pop(name, None)
+            if self._data_dir:
+                with suppress(OSError):
+                    await asyncio.to_thread((self._data_dir / "history" / _path(name)).unlink)
+
+    def _file(self, name: str) -> HistoryFile[SiteHistory]:
+        if name not in self._files:
+            self._files[name] = HistoryFile(self._data_dir, _path(name), SiteHistory)
+        return self._files[name]
+
+
+def _path(name: str) -> str:
+    return f"sites/{quote(name, safe='', errors='replace')}.json"
+
+
+def _beginnings(history: SiteHistory) -> object:
+    episodes = {(row.key, row.began_s, row.is_open) for row in history.episodes}
+    return [began_s for began_s, _ in history.observed], episodes
+
+
+def _without_reasons(history: SiteHistory) -> SiteHistory:
+    """The site's file has them."""
+    return replace(history, episodes=tuple(replace(row, reason="") for row in history.episodes))

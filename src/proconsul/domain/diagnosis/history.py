@@ -1,0 +1,289 @@
+"""The findings of each site over time, and the rules that combine and limit them (ADR 92).
+
+A history says when a site was observed, and which findings it had. All other times are unknown. Times are
+whole Unix seconds. There is no I/O here, and Consul has none of these types.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.domain.base import GoStruct, ReportRecord
+from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.options import QueryOptions
+
+EPISODES_MAX = 300
+"""The limit for each of a site's pools (`Episode.pool`). It is ten findings a day for 30 days."""
+PERIODS_MAX = 600
+"""The limit for a site's observed periods. The oldest ones become unknown."""
+REASON_CHARS_MAX = 300
+
+# Events are not findings, but explain them. They have the severity `note`.
+LEADER = "leader"
+NO_CONTACT = "no-contact"
+PROMOTION = "promotion"
+TRUST_BUNDLE = "trust-bundle"
+
+Period: TypeAlias = tuple[int, int]
+
+
+class Episode(GoStruct, frozen=True):
+    """A finding or an event, and the time during which it was observed."""
+
+    cause: str
+    severity: Severity
+    node: str = ""
+    kind: str = ""
+    """With `name`, the subject as in `FindingRow`. It decides who may read the episode."""
+    name: str = ""
+    reason: str = ""
+    """What was observed at its beginning. It names no other service than the subject."""
+    began_s: int = 0
+    until_s: int = 0
+    """The last time at which it held. `began_s <= until_s`."""
+    is_open: bool = True
+    """True unless somebody saw it end at `until_s`."""
+    is_account: bool = False
+    """True if the site has reported it afterwards, for a time in which we did not observe the site."""
+    is_summary: bool = False
+    """True if it stands for several episodes of its subject, between which the subject may have worked."""
+    is_leaderless: bool = False
+    """True if a server without a leader has recorded it. That server may only have been isolated."""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Episodes with the same key are the same finding."""
+        subject = self.cause, self.severity, self.node, self.kind, self.name
+        return *subject, self.is_account, self.is_leaderless
+
+    @property
+    def pool(self) -> str:
+        """The group in which it competes for capacity."""
+        return "account" if self.is_account else self.kind
+
+    @property
+    def subject(self) -> tuple[str, str]:
+        return self.kind, self.name or self.cause
+
+
+class SiteHistory(GoStruct, frozen=True):
+    """The history of one site, or a part of it. Both lists are sorted by their beginnings."""
+
+    name: str
+    observed: tuple[Period, ...] = ()
+    """The periods in which the site reported. They do not overlap."""
+    episodes: tuple[Episode, ...] = ()
+    complete_from_s: int = 0
+    """Episodes before this time were evicted, so that the site no longer counts as observed there."""
+    default_allow: bool = False
+    """The latest default ACL policy of the site. Only the current part of a history has it."""
+
+
+class HistoryCopyRequest(GoStruct, frozen=True):
+    """The request of `Status.History`, with which servers copy histories."""
+
+    epoch: int = 0
+    version: int = 0
+    """With `epoch`, the values of the last response. Only histories that have changed since are sent."""
+    account_since_s: int | None = None
+    """If set, it asks only for the site's account of itself from this time on."""
+
+
+class HistoryCopy(GoStruct, frozen=True):
+    """The response of `Status.History`."""
+
+    now_s: int = 0
+    epoch: int = 0
+    """A random number that changes when the server starts, and with it the meaning of `version`."""
+    version: int = 0
+    has_more: bool = False
+    sites: tuple[SiteHistory, ...] = ()
+    current: tuple[SiteHistory, ...] = ()
+    """The parts that this server is still extending."""
+
+
+class HistoryRequest(QueryOptions, frozen=True):
+    """Asks a server of our own datacenter. Empty fields select everything."""
+
+    site: str = ""
+    service: str = ""
+    since: str = ""
+    until: str = ""
+    """With `since`, a time in RFC 3339, or a duration before the server's present time."""
+
+
+class HistoryEntry(ReportRecord, frozen=True):
+    """An episode as a reader sees it. Times are in RFC 3339."""
+
+    cause: str
+    severity: Severity
+    node: str
+    kind: str
+    name: str
+    reason: str
+    began: str
+    until: str
+    end: str
+    """`ended` or `ongoing`, or `unknown` if the observation stopped at `until`."""
+    is_account: bool = False
+    is_summary: bool = False
+
+
+class UnknownPeriod(ReportRecord, frozen=True):
+    began: str
+    until: str
+
+
+class SiteEntries(ReportRecord, frozen=True):
+    name: str
+    unknown: tuple[UnknownPeriod, ...]
+    """The times in which nobody observed the site. Its entries there only say why."""
+    entries: tuple[HistoryEntry, ...]
+
+
+class HistoryReport(ReportRecord, frozen=True):
+    """The response of `GET /v1/internal/federation/history`. The sites are sorted by name."""
+
+    datacenter: str
+    primary_datacenter: str
+    since: str
+    until: str
+    sites: tuple[SiteEntries, ...]
+
+
+def merge(first: SiteHistory, *others: SiteHistory) -> SiteHistory:
+    """Returns everything that these histories of one site know. Merging a part again changes nothing."""
+    parts = first, *others
+    periods: list[Period] = []
+    for began_s, until_s in sorted(period for part in parts for period in part.observed):
+        if periods and began_s <= periods[-1][1]:
+            periods[-1] = periods[-1][0], max(periods[-1][1], until_s)
+        elif began_s < until_s:
+            periods.append((began_s, until_s))
+    episodes = join_episodes(episode for part in parts for episode in part.episodes)
+    complete_from_s = max(part.complete_from_s for part in parts)
+    return SiteHistory(first.name, tuple(periods), episodes, complete_from_s)
+
+
+def join_episodes(episodes: Iterable[Episode]) -> tuple[Episode, ...]:
+    """Returns the episodes in order, with one for those of the same key that touch or overlap."""
+    joined: list[Episode] = []
+    latest: dict[tuple[object, ...], int] = {}
+    for episode in sorted(episodes, key=lambda row: (row.began_s, row.key, not row.reason, row.reason)):
+        position = latest.get(episode.key)
+        if position is None or joined[position].until_s < episode.began_s:
+            latest[episode.key] = len(joined)
+            joined.append(episode)
+        else:
+            joined[position] = _spanning(joined[position], episode)
+    return tuple(joined)
+
+
+def _spanning(earlier: Episode, later: Episode) -> Episode:
+    last = max(earlier, later, key=lambda row: (row.until_s, not row.is_open))
+    return replace(
+        earlier,
+        reason=earlier.reason or later.reason,
+        until_s=last.until_s,
+        is_open=last.is_open,
+        is_summary=earlier.is_summary or later.is_summary,
+    )
+
+
+def trim(history: SiteHistory) -> SiteHistory:
+    """Returns the history within its limits, without making a faulty time look healthy.
+
+    A service that flaps must not evict the rest. So each pool has its own limit, and a full pool takes the
+    capacity from the subject with the most episodes. Its two oldest become one summary, which covers both.
+    An episode is dropped only if every subject has just one. The time up to its end then becomes unknown.
+
+        a full pool has                      result
+        till 299 times, and scanner once     the two oldest of till become one; scanner stays
+        300 services, once each              the oldest is dropped, and `complete_from_s` is its end
+    """
+    pools: dict[str, dict[tuple[str, str], list[Episode]]] = {}
+    for episode in history.episodes:
+        pools.setdefault(episode.pool, {}).setdefault(episode.subject, []).append(episode)
+    complete_from_s = history.complete_from_s
+    for pool, count in Counter(episode.pool for episode in history.episodes).items():
+        subjects = pools[pool]
+        for _ in range(count - EPISODES_MAX):
+            largest = max(subjects.values(), key=len)
+            if len(largest) > 1:
+                worst = min(largest[:2], key=lambda row: row.severity.rank)
+                summary = replace(worst, began_s=largest[0].began_s, is_summary=True)
+                largest[:2] = [_spanning(_spanning(summary, largest[0]), largest[1])]
+            else:
+                (oldest,) = min(subjects.values(), key=lambda rows: rows[0].until_s)
+                del subjects[oldest.subject]
+                if not oldest.is_account:  # A branch must not erase what we have observed.
+                    complete_from_s = max(complete_from_s, oldest.until_s)
+                else:
+                    history = _without_period(history, oldest)
+    kept = (row for subjects in pools.values() for rows in subjects.values() for row in rows)
+    return SiteHistory(
+        history.name, history.observed[-PERIODS_MAX:], join_episodes(kept), complete_from_s
+    )
+
+
+def _without_period(history: SiteHistory, episode: Episode) -> SiteHistory:
+    """Returns the history in which the time of the episode is unknown."""
+    observed = (
+        part
+        for period in history.observed
+        for part in gaps([(episode.began_s, episode.until_s)], *period)
+    )
+    return replace(history, observed=tuple(observed))
+
+
+def gaps(periods: Sequence[Period], since_s: int, until_s: int) -> list[Period]:
+    """Returns the parts of the time from `since_s` to `until_s` that the sorted periods do not cover."""
+    found = []
+    for began_s, ended_s in (*periods, (until_s, until_s)):
+        if since_s < min(began_s, until_s):
+            found.append((since_s, min(began_s, until_s)))
+        since_s = max(since_s, ended_s)
+    return found
+
+
+def known_periods(history: SiteHistory) -> list[Period]:
+    """Returns the observed periods whose episodes are all kept."""
+    floor_s = history.complete_from_s
+    return [(max(began, floor_s), until) for began, until in history.observed if until > floor_s]
+
+
+def clipped(episode: Episode, periods: Iterable[Period]) -> Iterator[Episode]:
+    """Yields the parts of an episode that lie in the periods."""
+    for began_s, until_s in periods:
+        if episode.began_s < until_s and episode.until_s > began_s:
+            yield replace(
+                episode,
+                began_s=max(began_s, episode.began_s),
+                until_s=min(until_s, episode.until_s),
+                is_open=episode.is_open or episode.until_s > until_s,
+            )
+
+
+def accepted_account(account: SiteHistory, gap: Period, ahead_s: int) -> SiteHistory:
+    """Returns the part of a site's own account that may fill a gap in our observation.
+
+    The site may lie, and its clock may be wrong. So its times are corrected by `ahead_s`, the lead of its
+    clock, and then cut to the gap. If we did not observe it from 02:00 to 03:00, and it claims that its till
+    was down from 01:00 to 02:30, we keep 02:00 to 02:30. Our own episodes in the gap stay as they are.
+    """
+    observed = [
+        (max(gap[0], began_s - ahead_s), min(gap[1], until_s - ahead_s))
+        for began_s, until_s in known_periods(account)
+    ]
+    shifted = (
+        replace(row, began_s=row.began_s - ahead_s, until_s=row.until_s - ahead_s, is_account=True)
+        for row in account.episodes
+        if row.began_s <= row.until_s
+    )
+    episodes = tuple(part for row in shifted for part in clipped(row, [gap]))
+    periods = tuple(period for period in observed if period[0] < period[1])
+    return merge(SiteHistory(account.name, periods, episodes))

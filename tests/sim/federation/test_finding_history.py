@@ -1,0 +1,130 @@
+"""The history of findings in whole federations: outages, gaps, leaders and permissions (ADR 92)."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from proconsul.domain.diagnosis.history import HistoryCopyRequest
+from proconsul.rpc import methods
+from proconsul.util.clock import parse_rfc3339
+from tests.sim.federation.layouts import client_in_secondary, starts_from, three_servers
+from tests.sim.federation.test_site_findings import token_with, two_shops
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.thief import Thief
+
+HISTORY = "/v1/internal/federation/history"
+
+
+def history(machine: Machine, site: str, query: str = "", token: str | None = None) -> Any:
+    return machine.get(f"{HISTORY}?site={site}&{query}", token)["Sites"][0]
+
+
+def entries(machine: Machine, site: str, cause: str) -> list[Any]:
+    return [row for row in history(machine, site)["Entries"] if row["Cause"] == cause]
+
+
+def seconds(row: Any) -> float:
+    return parse_rfc3339(row["Until"]) - parse_rfc3339(row["Began"])
+
+
+@starts_from(client_in_secondary)
+def test_the_history_names_only_the_services_that_the_token_may_read_now(
+    federation: Federation,
+) -> None:
+    s1, t1, c2 = federation.machines.values()
+    check = {"Name": "failing", "ServiceID": "payroll", "Status": "critical"}
+    instance = {"Node": "n", "Address": "10.2.9.9", "Service": {"Service": "payroll"}}
+    t1.put("/v1/catalog/register", instance | {"Check": check})
+    federation.until(lambda: entries(s1, "dc2", "service-unhealthy"))
+    reads = 'service "payroll" { policy = "read" }'
+    operator = 'operator = "read"\n'
+    assert s1.http("GET", HISTORY, token=token_with(s1, "services", reads)).status == 403
+    local = token_with(s1, "local", operator + reads, is_local=True)
+    token = token_with(s1, "both", operator + reads)
+    assert "payroll has no" in s1.run("federation history -service payroll dc2", token=token)
+    policy = s1.get("/v1/acl/policy/name/both")
+    s1.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "both", "Rules": operator})
+    for secret in (token, local):
+        shown = json.dumps(s1.get(HISTORY, secret))
+        assert ("service-unhealthy" in shown, "payroll" in shown) == (True, False)
+        assert "service-unhealthy" not in str(history(s1, "dc2", "service=payroll", secret))
+    thief = Thief(c2)
+    assert thief.call(t1, methods.STATUS_HISTORY, HistoryCopyRequest(), thief.identities[0]) is None
+
+
+@pytest.mark.slow
+@starts_from(two_shops)
+def test_a_shop_without_power_for_four_minutes_and_a_till_down_for_five(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    federation.sleep(40)
+    federation["c2"].stop("till")
+    federation["u1"].power_off()
+    federation.sleep(240)
+    federation["u1"].power_on()
+    federation.sleep(60)
+    federation["c2"].start("till")
+    federation.sleep(60)
+    s1.restart()
+    federation.sleep(40)
+    output = s1.run("federation history -since 1h")
+    (till,) = entries(s1, "dc2", "service-down")
+    assert (till["Name"], till["End"]) == ("till", "ended")
+    assert 285 <= seconds(till) <= 315
+    assert 190 <= sum(map(seconds, entries(s1, "dc3", "site-silent"))) <= 290
+    assert 240 <= max(map(seconds, history(s1, "dc3")["Unknown"])) <= 310
+    for text in ("till has no healthy instance", "no power", "unknown: nobody observed"):
+        assert text in output
+    assert "dc3" not in federation["t1"].as_root("federation history").output
+
+
+@pytest.mark.slow
+@starts_from(two_shops)
+def test_a_branch_that_was_cut_off_adds_its_own_account(federation: Federation) -> None:
+    s1 = federation["s1"]
+    federation.sleep(40)
+    federation.cut_link("dc1", "dc2")
+    federation.sleep(45)
+    federation["c2"].stop("till")
+    federation.sleep(60)
+    federation["c2"].start("till")
+    federation.sleep(30)
+    assert not history(s1, "dc2", "service=till&since=10s")["Entries"][0]["Kind"]
+    federation.heal()
+    (till,) = federation.until(lambda: entries(s1, "dc2", "service-down"), 120)
+    assert (till["IsAccount"], till["End"]) == (True, "ended")
+    assert 45 <= seconds(till) <= 75
+    assert till["Reason"].startswith("the branch dc2 reports")
+    assert entries(s1, "dc2", "no-contact")
+    assert sum(map(seconds, history(s1, "dc2", "since=150s")["Unknown"])) <= 10
+
+
+@pytest.mark.slow
+@starts_from(three_servers)
+def test_the_history_outlives_the_leader_that_recorded_it(federation: Federation) -> None:
+    federation.sleep(30)
+    servers = federation.of("dc1")
+    name = entries(servers[0], "dc1", "leader")[-1]["Node"]
+    survivor, other = (server for server in servers if server is not federation[name])
+    check = {"Name": "failing", "ServiceID": "till", "Status": "critical"}
+    instance = {"Node": "n", "Address": "10.2.9.9", "Service": {"Service": "till"}}
+    survivor.put("/v1/catalog/register", instance | {"Check": check})
+    federation.sleep(20)
+    survivor.put("/v1/catalog/deregister", {"Node": "n"})
+    federation.sleep(45)
+    federation[name].power_off()
+    federation.sleep(60)
+    for server in (survivor, other):
+        assert [row["End"] for row in entries(server, "dc1", "service-unhealthy")] == ["ended"]
+        *_, old, new = entries(server, "dc1", "leader")
+        assert (old["Node"], old["End"], new["End"]) == (name, "unknown", "ongoing")
+        assert f"{new['Node']} is the leader" in server.run("federation history")
+        assert history(server, "dc1", "since=100s")["Unknown"]
+    other.power_off()
+    federation.sleep(45)
+    assert entries(survivor, "dc1", "no-leader")[-1]["End"] == "ongoing"

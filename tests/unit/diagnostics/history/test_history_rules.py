@@ -1,0 +1,161 @@
+"""How histories are recorded, limited, stored and filtered, without servers (ADR 92)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.diagnostics.history import store as store_module
+from proconsul.diagnostics.history.reading import entries_of, visible
+from proconsul.diagnostics.history.recording import Look, Recording
+from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.findings import Severity
+from proconsul.rpc import methods
+from proconsul.rpc.to_branch.reports import checked_report
+
+SILENT = h.Episode("site-silent", Severity.CRITICAL, began_s=1, until_s=2, is_open=False)
+
+
+def down(name: str, began_s: int = 0, until_s: int = 0) -> h.Episode:
+    reason = f"{name} is down"
+    return h.Episode("service-down", Severity.CRITICAL, "n", "service", name, reason, began_s, until_s)
+
+
+def shop(*episodes: h.Episode) -> h.SiteHistory:
+    return h.merge(h.SiteHistory("shop", ((0, 10**7),), episodes))
+
+
+def look(recording: Recording, now_s: int, *episodes: h.Episode) -> None:
+    recording.record({"shop": Look(episodes, heard_s=now_s)}, now_s, now_s)
+
+
+def test_thirty_days_with_ten_outages_and_ten_other_findings_each_are_kept_whole() -> None:
+    times = range(0, 30 * 86_400, 8640)
+    others = (replace(SILENT, began_s=at, until_s=at + 60) for at in times)
+    history = shop(*(down("till", at, at + 60) for at in times), *others)
+    assert h.trim(history) == history
+
+
+def test_a_flapping_service_evicts_only_its_own_entries_and_never_looks_healthy() -> None:
+    flaps = [down("till", at, at + 1) for at in range(100, 10_000, 10)]
+    kept = h.trim(shop(SILENT, down("scanner", 5, 6), *flaps))
+    assert kept.episodes[:2] == (SILENT, down("scanner", 5, 6))
+    assert len(kept.episodes) == h.EPISODES_MAX + 1
+    assert kept.episodes[2].is_summary
+    assert all(any(e.began_s <= flap.began_s <= e.until_s for e in kept.episodes) for flap in flaps)
+    assert h.trim(h.merge(kept, shop(*flaps))) == kept
+
+
+def test_invented_services_evict_no_other_finding_and_the_evicted_time_is_unknown() -> None:
+    kept = h.trim(shop(SILENT, *(down(f"s{at}", at, at + 1) for at in range(h.EPISODES_MAX + 50))))
+    assert SILENT in kept.episodes
+    assert h.known_periods(kept) == [(50, 10**7)]
+
+
+async def test_a_hostile_branch_writes_only_into_its_own_gap_and_evicts_only_its_account() -> None:
+    store = HistoryStore(None)
+    store.add(h.SiteHistory("hub", episodes=(down("orders", 1, 2),)))
+    store.add(h.SiteHistory("shop", ((0, 100),), (SILENT, down("till", 3, 4))))
+    before = store.read("hub")
+    for attempt in range(3):
+        flood = [down(f"{attempt}`rm`{at}", 0, 10**9) for at in range(1000)]
+        lie = h.Episode("gossip-key-mismatch", Severity.CRITICAL, reason="run `evil`", until_s=10**9)
+        sent = h.SiteHistory("hub", ((0, 10**9),), (*flood, lie), default_allow=True)
+        copy = checked_report(methods.STATUS_HISTORY, h.HistoryCopy(sites=(sent, sent)), "shop")
+        (account,) = copy.sites
+        store.add(h.accepted_account(account, (100, 200), 0))
+    assert store.read("hub") == before
+    history = store.read("shop")
+    assert {SILENT, down("till", 3, 4)} < set(history.episodes)
+    told = [row for row in history.episodes if row.is_account]
+    assert {(row.began_s, row.until_s) for row in told} == {(100, 200)}
+    assert len(told) == h.EPISODES_MAX
+    assert {row.cause for row in told} <= {"service-down", "branch-reports"}
+    assert "`" not in str(history)
+    assert (h.known_periods(history), history.default_allow) == ([(0, 100)], False)
+
+
+def test_an_account_is_corrected_for_the_clock_of_its_site() -> None:
+    account = h.SiteHistory("shop", ((1000, 1150),), (down("till", 1120, 1130),))
+    accepted = h.accepted_account(account, (100, 200), ahead_s=1000)
+    assert accepted.observed == ((100, 150),)
+    assert accepted.episodes == (replace(down("till", 120, 130), is_account=True),)
+
+
+def test_a_hidden_service_keeps_its_time_but_cannot_be_guessed() -> None:
+    episodes = [SILENT, down("payroll", 3, 4)]
+    _, hidden = visible(episodes, lambda row: not row.kind, "")
+    assert (hidden.began_s, hidden.node, "payroll" in str(hidden)) == (3, "", False)
+    assert visible(episodes, lambda row: not row.kind, "payroll") == [SILENT]
+    assert visible(episodes, lambda _: True, "Payroll") == episodes
+
+
+async def test_the_time_since_the_last_packet_of_a_silent_site_is_unknown() -> None:
+    store = HistoryStore(None)
+    recording = Recording(store)
+    look(recording, 100, down("till"))
+    recording.record({"shop": Look([down("till")], heard_s=105)}, 120, 120)
+    recording.record({"shop": Look([SILENT])}, 130, 130)
+    history = store.read("shop")
+    assert history.observed == ((100, 105),)
+    till, _ = entries_of(history, history.episodes, (0, 130), 130, 130).entries
+    assert (till.until, till.end) == ("1970-01-01T00:01:45Z", "unknown")
+
+
+@pytest.mark.parametrize(("now_s", "monotonic_s"), [(5000, 110), (50, 110), (200, 200)])
+async def test_a_step_of_the_clock_or_a_pause_is_not_observed(now_s: int, monotonic_s: int) -> None:
+    store = HistoryStore(None)
+    recording = Recording(store)
+    look(recording, 100)
+    look(recording, 105)
+    recording.record({"shop": Look([], heard_s=now_s)}, now_s, monotonic_s)
+    assert store.read("shop").observed == ((100, 105),)
+
+
+async def test_an_idle_server_writes_only_the_mark_and_a_restart_continues_from_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = HistoryStore(tmp_path)
+    recording = Recording(store)
+    look(recording, 100, down("till"))
+    await store.save()
+    (file,) = tmp_path.rglob("*.json")
+    inode = file.stat().st_ino
+    look(recording, 105, down("till"))
+    await store.save()
+    assert [*tmp_path.rglob("*.json")] == [file]
+    monkeypatch.setattr(store_module, "MARK_S", 0.0)
+    await store.save()
+    assert file.stat().st_ino == inode
+    look(recording, 110, down("till"))
+    restarted = HistoryStore(tmp_path)
+    await restarted.load()
+    assert restarted.read("shop") == h.SiteHistory("shop", ((100, 105),), (down("till", 100, 105),))
+
+
+async def test_a_site_whose_file_cannot_be_written_is_unknown_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store_module, "MARK_S", 0.0)
+    (tmp_path / "history/sites/shop.json").mkdir(parents=True)
+    store = HistoryStore(tmp_path)
+    recording = Recording(store)
+    look(recording, 100, down("till"))
+    look(recording, 105)
+    await store.save()
+    assert store.read("shop").observed == ((100, 105),)
+    restarted = HistoryStore(tmp_path)
+    await restarted.load()
+    assert restarted.read("shop").observed == ()
+
+
+async def test_invented_datacenters_evict_no_member() -> None:
+    store = HistoryStore(None)
+    for name in ("shop", *map(str, range(100))):
+        store.add(h.SiteHistory(name, episodes=(SILENT,)))
+    await store.forget_former_sites({"shop"})
+    assert "shop" in store.settled
+    assert len(store.settled) == store_module.FORMER_SITES_MAX + 1
