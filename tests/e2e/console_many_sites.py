@@ -240,4 +240,6 @@ def _history(views: dict[str, str], dead_till: str) -> object:
         episodes += (replace(row, began_s=now_s - 7180, until_s=now_s) for row in found)
         history = h.SiteHistory(name, ((day[0], until_s),))
         sites.append(entries_of(history, episodes, day, now_s, now_s))
-    return msgspec.to_builtins(h.HistoryReport(HUB, HUB, _ago(1440) or "", _ago(0) or "", (*sites,)))
+    return msgspec.to_builtins(
+        h.HistoryReport(HUB, HUB, _ago(1440) or "", _ago(0) or "", (*sites,))
+    )

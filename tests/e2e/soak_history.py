@@ -46,7 +46,9 @@ def last_entry(world: World, site: str, end: str, cause: str = "") -> Any:
 
     def recorded() -> Any:
         entries = site_history(world, site)["Entries"]
-        found = [e for e in entries if (e["Cause"] == cause if cause else e["Severity"] == "critical")]
+        found = [
+            e for e in entries if (e["Cause"] == cause if cause else e["Severity"] == "critical")
+        ]
         assert [entry["End"] for entry in found[-1:]] == [end], entries
         return found[-1]
 

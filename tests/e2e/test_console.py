@@ -6,6 +6,7 @@ All tests share one world. Those that damage it come last.
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
 from functools import partial

@@ -205,7 +205,9 @@ def _promotion(
     return promotion(context, promotions, planner, federation.role_exchange)
 
 
-def _history(context: ServerContext, cluster: ClusterParts, federation: FederationParts) -> Subsystem:
+def _history(
+    context: ServerContext, cluster: ClusterParts, federation: FederationParts
+) -> Subsystem:
     network = cluster.network
     recorder = federation.recorder
     names = ServiceNames(

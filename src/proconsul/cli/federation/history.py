@@ -19,7 +19,9 @@ _STATES = h.LEADER, h.TRUST_BUNDLE
 
 
 @command(
-    string_flag("service", "Shows only this service, and the faults of its sites' servers and links."),
+    string_flag(
+        "service", "Shows only this service, and the faults of its sites' servers and links."
+    ),
     string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
     string_flag("until", "The end, in the same form. The default is now."),
     JSON_FLAG,

@@ -69,10 +69,14 @@ class HistoryKeeper:
         if self._parts.routes.leader() is None:
             node = context.config.identity.node_name
             finding = routes.NO_LEADER.found(f"the server {node} knows no leader", node=node)
-            return {here: Look([replace(row, is_leaderless=True) for row in episodes_of([finding])])}
+            return {
+                here: Look([replace(row, is_leaderless=True) for row in episodes_of([finding])])
+            }
         if not context.is_leader:
             return {}
-        sites = await (await self._collector()).current(all_sites=context.config.identity.is_primary)
+        sites = await (await self._collector()).current(
+            all_sites=context.config.identity.is_primary
+        )
         if not context.is_leader:  # It may have been isolated, and have found all sites silent.
             return {}
         looks = {}
@@ -103,7 +107,9 @@ class HistoryKeeper:
                 content = ascii((bundle.trust_domain, sorted(bundle.root_pems or ())))
                 digest = hashlib.sha256(content.encode()).hexdigest()[:12]
                 reason = f"the peer {peering.name} has the trust bundle {digest}"
-                yield replace(_event(h.TRUST_BUNDLE, reason, digest), kind="peer", name=peering.name)
+                yield replace(
+                    _event(h.TRUST_BUNDLE, reason, digest), kind="peer", name=peering.name
+                )
 
     def _note_gap(self, name: str) -> None:
         """Remembers the time before a site's new observed period, so that the site is asked about it."""

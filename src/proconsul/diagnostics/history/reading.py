@@ -51,7 +51,9 @@ async def read_history(
     for name in [request.site] if request.site else sorted(names):
         history = store.read(name)
         may_read = await _permissions(parts, request.token, authorizer, history)
-        episodes = visible([*_joined(history), *_promotions(parts, name)], may_read, request.service)
+        episodes = visible(
+            [*_joined(history), *_promotions(parts, name)], may_read, request.service
+        )
         recorded_s = _recorded_until(store.current.get(name), now_s)
         sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
     primary = context.config.identity.primary_datacenter
@@ -137,7 +139,11 @@ def visible(
 
 
 def entries_of(
-    history: h.SiteHistory, episodes: Sequence[h.Episode], period: h.Period, recorded_s: int, now_s: int
+    history: h.SiteHistory,
+    episodes: Sequence[h.Episode],
+    period: h.Period,
+    recorded_s: int,
+    now_s: int,
 ) -> h.SiteEntries:
     """Returns the entries that overlap the period. `recorded_s` is 0 unless the site is being recorded."""
     known = h.known_periods(history)
@@ -159,7 +165,12 @@ def entries_of(
             end = "ongoing" if is_ongoing else "unknown" if row.is_open else "ended"
             entries.append(
                 h.HistoryEntry(
-                    *subject, _time(row.began_s), _time(until_s), end, row.is_account, row.is_summary
+                    *subject,
+                    _time(row.began_s),
+                    _time(until_s),
+                    end,
+                    row.is_account,
+                    row.is_summary,
                 )
             )
     unknown = (h.UnknownPeriod(*map(_time, gap)) for gap in h.gaps(known, *period))

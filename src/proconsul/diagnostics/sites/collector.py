@@ -73,7 +73,9 @@ class SiteCollector:
         )
         return FindingsReport(self._context.datacenter, await compute(tuple, sites))
 
-    async def current(self, *, all_sites: bool) -> dict[str, tuple[list[Finding], SiteReport | None]]:
+    async def current(
+        self, *, all_sites: bool
+    ) -> dict[str, tuple[list[Finding], SiteReport | None]]:
         """Follows all sites or only ours, and returns their unfiltered findings and their reports.
 
         The findings are those of `findings`, except that none names a caller. So the permission for one
@@ -88,7 +90,9 @@ class SiteCollector:
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
         found = await self._of_sites(request, results, sorted(results), known, EVERYTHING)
-        for outage in await self._find_outages(reports, known, silent | self._parts.recorder.silent()):
+        for outage in await self._find_outages(
+            reports, known, silent | self._parts.recorder.silent()
+        ):
             found[outage.site].append(outage._replace(caller="").finding(lambda *_: True))
         return {name: (findings, reports.get(name)) for name, findings in found.items()}
 

@@ -173,7 +173,9 @@ def join_episodes(episodes: Iterable[Episode]) -> tuple[Episode, ...]:
     """Returns the episodes in order, with one for those of the same key that touch or overlap."""
     joined: list[Episode] = []
     latest: dict[tuple[object, ...], int] = {}
-    for episode in sorted(episodes, key=lambda row: (row.began_s, row.key, not row.reason, row.reason)):
+    for episode in sorted(
+        episodes, key=lambda row: (row.began_s, row.key, not row.reason, row.reason)
+    ):
         position = latest.get(episode.key)
         if position is None or joined[position].until_s < episode.began_s:
             latest[episode.key] = len(joined)

@@ -16,8 +16,8 @@ from proconsul.domain.diagnosis.catalog import CAUSES, route_cause_named
 from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
 from proconsul.domain.diagnosis.findings import Component, declared_in
-from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.diagnosis.history import HistoryCopy
+from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.enrolment.agent_ca import Progress
 from proconsul.domain.federation.branch_rows import MACHINES_MAX

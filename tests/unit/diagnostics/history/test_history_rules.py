@@ -21,7 +21,9 @@ SILENT = h.Episode("site-silent", Severity.CRITICAL, began_s=1, until_s=2, is_op
 
 def down(name: str, began_s: int = 0, until_s: int = 0) -> h.Episode:
     reason = f"{name} is down"
-    return h.Episode("service-down", Severity.CRITICAL, "n", "service", name, reason, began_s, until_s)
+    return h.Episode(
+        "service-down", Severity.CRITICAL, "n", "service", name, reason, began_s, until_s
+    )
 
 
 def shop(*episodes: h.Episode) -> h.SiteHistory:
@@ -62,7 +64,9 @@ async def test_a_hostile_branch_writes_only_into_its_own_gap_and_evicts_only_its
     before = store.read("hub")
     for attempt in range(3):
         flood = [down(f"{attempt}`rm`{at}", 0, 10**9) for at in range(1000)]
-        lie = h.Episode("gossip-key-mismatch", Severity.CRITICAL, reason="run `evil`", until_s=10**9)
+        lie = h.Episode(
+            "gossip-key-mismatch", Severity.CRITICAL, reason="run `evil`", until_s=10**9
+        )
         sent = h.SiteHistory("hub", ((0, 10**9),), (*flood, lie), default_allow=True)
         copy = checked_report(methods.STATUS_HISTORY, h.HistoryCopy(sites=(sent, sent)), "shop")
         (account,) = copy.sites

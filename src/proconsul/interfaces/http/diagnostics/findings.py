@@ -60,7 +60,9 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
             " only the primary has that of other sites, and `proconsul catalog datacenters` lists them"
         ) from None
     except UnknownMethodError:  # Remove in 0.5.0.
-        raise refused("a server of 0.3.0 keeps no history of findings: upgrade the servers") from None
+        raise refused(
+            "a server of 0.3.0 keeps no history of findings: upgrade the servers"
+        ) from None
     return api.json(req, report_as_rows(report))
 
 

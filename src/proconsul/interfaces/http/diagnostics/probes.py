@@ -16,7 +16,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import NAME_CHARS_MAX, facts_of
 from proconsul.interfaces.http.errors import refused
-from proconsul.interfaces.http.json_body import Rows, report_as_rows
+from proconsul.interfaces.http.json_body import report_as_rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response

@@ -51,7 +51,11 @@ function overview(history) {
     "Findings",
     rows,
     [
-      { name: "Began", width: "140px", cell: (row) => html`<span class="muted">${moment(Date.parse(row.Began))}</span>` },
+      {
+        name: "Began",
+        width: "140px",
+        cell: (row) => html`<span class="muted">${moment(Date.parse(row.Began))}</span>`,
+      },
       { name: "Datacenter", kind: "wide", width: "150px", cell: (row) => row.site },
       { name: "Finding", cell: (row) => status(tone(row), sentence(row)) },
       { name: "Lasted", kind: "wide", width: "190px", cell: (row) => row.Cause !== "promotion" && lasted(row) },
@@ -115,9 +119,12 @@ function chart({ Datacenter, PrimaryDatacenter }, sites, period) {
 function group({ Name, Unknown, Entries }, period) {
   const faults = Entries.filter(({ Severity }) => Severity !== "note");
   const drawn = Entries.filter(({ Cause }) => Cause !== "promotion" && Cause !== "trust-bundle");
-  const lanes = [...Map.groupBy(drawn, labelOf)].sort(([, [a]], [, [b]]) => +(a.Severity === "note") - +(b.Severity === "note"));
+  const lanes = [...Map.groupBy(drawn, labelOf)].sort(
+    ([, [a]], [, [b]]) => +(a.Severity === "note") - +(b.Severity === "note"),
+  );
   const pins = Entries.filter(({ Cause }) => Cause === "promotion").map(
-    ({ Began, Reason }) => html`<i class="pin primary" style="left: ${percent(Date.parse(Began), period)}%" title=${Reason} />`,
+    ({ Began, Reason }) =>
+      html`<i class="pin primary" style="left: ${percent(Date.parse(Began), period)}%" title=${Reason} />`,
   );
   return html`
     <div key=${Name} class="lanes" role="group" aria-label=${Name}>
