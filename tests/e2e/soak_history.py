@@ -94,7 +94,8 @@ def test_a_shop_without_power_for_four_minutes_and_a_till_down_for_five(world: W
     status, text = command(world, world.host("dc1-s1"), "federation", "history", "-since", "6m")
     print(text)
     assert status == 0
-    assert "till has no healthy instance" in text
+    (line,) = (line for line in text.splitlines() if "till has no healthy instance" in line)
+    assert "so far" not in line
     assert "unknown: nobody observed the site" in text
 
 

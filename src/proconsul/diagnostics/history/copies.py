@@ -44,7 +44,7 @@ class HistoryCopies:
         self._epoch = secrets.randbits(48) | 1 << 48
         self._positions: dict[str, h.HistoryCopyRequest] = {}
         self._refused_until: dict[str, float] = {}
-        self.refresh = SingleFlight.of_task("history-copies", self._copy, parts.context.spawn, 1.0)
+        self.refresh = SingleFlight.of_task("history-copies", self._copy, parts.context.spawn, 0.0)
         self.recorded: dict[str, h.SiteHistory] = {}
         """The current parts that this server extends itself."""
 

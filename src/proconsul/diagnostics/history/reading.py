@@ -43,9 +43,9 @@ async def read_history(
         raise NoPathToDatacenterError
     now_s = keeper.copies.now_s()
     until_s = min(now_s, parse_moment(request.until, now_s) or now_s)
-    earliest_s = min(
-        (row.episodes[0].began_s for row in store.settled.values() if row.episodes), default=now_s
-    )
+    firsts = [episode for row in store.settled.values() for episode in row.episodes[:1]]
+    firsts += _promotions(parts, context.datacenter)
+    earliest_s = min((episode.began_s for episode in firsts), default=now_s)
     period = min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
     sites = []
     for name in [request.site] if request.site else sorted(names):

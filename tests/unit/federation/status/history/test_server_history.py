@@ -20,6 +20,8 @@ from proconsul.rpc import methods
 from tests.support.promotion_support import MASTER, Federation, federation
 from tests.support.waiting import until
 
+LAST_KNOWN = methods.FEDERATION_LAST_KNOWN
+
 
 @pytest.fixture(autouse=True)
 def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,7 +33,7 @@ def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def last_known(running: Federation, requested: str, token: str = MASTER) -> h.LastKnown:
     request = h.LastKnownRequest(token=token, about="dc3")
-    return await running.servers[requested].call(methods.FEDERATION_LAST_KNOWN, request)
+    return await running.servers[requested].call(LAST_KNOWN, request)
 
 
 async def token_for(running: Federation, name: str, rules: str, *places: str, **fields: Any) -> str:
@@ -91,12 +93,13 @@ async def test_the_last_contact_and_a_promotion_survive_a_restart_and_idle_serve
         await running.promote("dc2")
         await running.agree_on("dc2")
         await running.stop("dc2")
-        recorder_before = running.servers["dc1"].federation.recorder
-        await until(lambda: "dc2" in recorder_before.silent())
-        await is_saved(events, str(seen_s := recorder_before.last_seen["dc2"]))
+        everything = h.LastKnownRequest(token=MASTER)
+        while not (before := await running.servers["dc1"].call(LAST_KNOWN, everything)).silent:  # noqa: ASYNC110 - it polls
+            await asyncio.sleep(0.05)
+        await is_saved(events, str(before.last_seen["dc2"]))
         await running.restart("dc1")
         server = running.servers["dc1"]
-        await until(lambda: server.federation.recorder.last_seen == {"dc2": seen_s})
+        assert (await server.call(LAST_KNOWN, everything)).last_seen == before.last_seen
         report = await server.call(methods.FEDERATION_FINDING_HISTORY, HistoryRequest(token=MASTER))
     reasons = [entry.reason for entry in report.sites[0].entries]
     assert "dc2 replaced dc1 as the primary (planned)" in reasons
