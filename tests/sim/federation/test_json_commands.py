@@ -71,6 +71,7 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     assert document(s1, "federation status")["Datacenter"] == "dc1"
     assert document(s1, "federation status -matrix")["Links"]
     assert document(s1, "federation status dc2")["Sites"][0]["Name"] == "dc2"
+    assert document(s1, "federation history dc2")["Sites"][0]["Name"] == "dc2"
     assert document(s1, "federation what-if dc2")["Verdict"]
     assert "dc2" in str(document(s1, "federation confine -dry-run dc2"))
     assert "dc2" in str(document(s1, "federation remove -dry-run dc2"))

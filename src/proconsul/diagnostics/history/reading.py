@@ -57,7 +57,8 @@ async def read_history(
         recorded_s = _recorded_until(store.current.get(name), now_s)
         sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
     primary = context.config.identity.primary_datacenter
-    return h.HistoryReport(context.datacenter, primary, *map(_time, period), tuple(sites))
+    since, until = map(_time, period)
+    return h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
 
 
 def _recorded_until(current: h.SiteHistory | None, now_s: int) -> int:
