@@ -17,10 +17,10 @@ import msgspec
 from msgspec.structs import replace
 from playwright.sync_api import Page, Route
 
-from proconsul.diagnostics.history.reading import entries_of
-from proconsul.diagnostics.history.recording import episodes_of
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.matrix import Matrix
+from proconsul.diagnostics.sites.history.reading import entries_of
+from proconsul.diagnostics.sites.history.recording import episodes_of
 from proconsul.diagnostics.sites.outages import Outage
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes, services

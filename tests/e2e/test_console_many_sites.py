@@ -64,3 +64,14 @@ def test_three_of_100_sites_in_trouble_fit_the_first_screen_and_the_others_share
         expect(page.get_by_label("till in shop-015: 1 of 1 critical")).to_be_in_viewport()
         assert lanes.count() <= 10
         assert page.evaluate(VIOLATIONS) == []
+
+
+def test_the_history_of_100_sites_draws_the_three_in_trouble() -> None:
+    with chromium() as browser, tab(browser, URL) as console:
+        serve(console.page, three_in_trouble())
+        console.visit("history")
+        expect(console.page.locator(".lanes h2")).to_have_text(
+            ["depot-083", "shop-015", "shop-047"]
+        )
+        console.shows("till: service-down")
+        console.shows("3 of 100 datacenters are drawn")

@@ -24,8 +24,8 @@ from proconsul.runtime.workers import load
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
-    from proconsul.diagnostics.history.keeper import HistoryKeeper
     from proconsul.diagnostics.sites.collector import SiteCollector
+    from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 
 START_S = 15.0
 """The history begins so long after a server's start, which would otherwise be recorded as faults."""
@@ -45,8 +45,8 @@ def site_findings(parts: SiteParts) -> Subsystem:
         return created.result()
 
     async def keeper() -> HistoryKeeper:
-        await load("proconsul.diagnostics.history.reading")
-        from proconsul.diagnostics.history.keeper import HistoryKeeper
+        await load("proconsul.diagnostics.sites.history.reading")
+        from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 
         if not keepers:
             keepers.append(HistoryKeeper(parts, collector))
@@ -59,7 +59,7 @@ def site_findings(parts: SiteParts) -> Subsystem:
     async def history(request: HistoryRequest, call: Call) -> HistoryReport:
         call.authorizer.require("operator:read")
         source = await keeper()
-        from proconsul.diagnostics.history.reading import read_history
+        from proconsul.diagnostics.sites.history.reading import read_history
 
         return await read_history(parts, source, request, call.authorizer)
 

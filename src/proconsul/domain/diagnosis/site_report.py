@@ -85,7 +85,7 @@ class SiteReport(GoStruct, frozen=True):
     about_others: tuple[FindingRow, ...] = field(default=(), name="Lagging")
     """Its findings about other sites. Readers use only those of the primary."""
     leader: str = ""
-    """The node of its leader, for the history. It is empty if there is none, and from 0.3.0."""
+    """The node of its leader, for the history. It is empty if none is known."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.diagnosis.history import HistoryReport
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http import federation, ui
@@ -227,7 +228,7 @@ OPERATIONS = (
             QueryParameter("since", str, "A duration before now, or a time in RFC 3339"),
             QueryParameter("until", str, "The end of the period, in the same form"),
         ],
-        returns=Deferred("proconsul.domain.diagnosis.history", "HistoryReport"),
+        returns=HistoryReport,
     ),
     ApiOperation(
         id="federation.certificates",

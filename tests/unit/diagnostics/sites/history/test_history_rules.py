@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from proconsul.diagnostics.history import store as store_module
-from proconsul.diagnostics.history.reading import entries_of, visible
-from proconsul.diagnostics.history.recording import Look, Recording
-from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.history import store as store_module
+from proconsul.diagnostics.sites.history.reading import entries_of, visible
+from proconsul.diagnostics.sites.history.recording import Look, Recording
+from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.rpc import methods

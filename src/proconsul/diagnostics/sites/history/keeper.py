@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.history.copies import HistoryCopies
-from proconsul.diagnostics.history.recording import Look, Recording, episodes_of
-from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.history.copies import HistoryCopies
+from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
+from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.history import REASON_CHARS_MAX, Episode, Period, SiteHistory
 from proconsul.util.printable import printable

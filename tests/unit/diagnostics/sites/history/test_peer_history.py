@@ -11,8 +11,8 @@ from uuid import uuid4
 import pytest
 
 from proconsul.app.server import Server
-from proconsul.diagnostics.history import keeper
 from proconsul.diagnostics.sites import endpoints, own_site, watch
+from proconsul.diagnostics.sites.history import keeper
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
 from proconsul.domain.diagnosis.history import HistoryEntry, HistoryRequest

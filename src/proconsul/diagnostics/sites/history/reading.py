@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.history.keeper import HistoryKeeper
+from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h

@@ -11,7 +11,7 @@ import secrets
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.history.store import HistoryStore
+from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis import history as h
