@@ -1,7 +1,7 @@
 """Drives the link monitor, and remembers across restarts when each other datacenter last responded.
 
-Every server runs it, with or without a leader. It does not diagnose, and `diagnostics.sites.history` keeps the
-findings over time.
+Every server runs it, with or without a leader. It does not diagnose, and `diagnostics.sites.history`
+keeps the findings over time.
 """
 
 from __future__ import annotations
