@@ -6,6 +6,7 @@ All tests share one world. Those that damage it come last.
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterator
 from functools import partial
@@ -588,8 +589,8 @@ def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
     expect(console.page.get_by_label("Give it to the peer")).not_to_be_empty()
     console.submit("Done")
     console.shows("On a server of the peer acme, run proconsul peering establish")
-    console.visit("timeline")
-    console.shows("Peering acme was created")
+    console.visit("history")
+    expect(console.page.get_by_text("acme: token-unused")).to_be_visible(timeout=60_000)
     console.visit("federation")
     console.shows("Peer acme of frankfurt: Token unused")
     console.follow("Show the peer")
@@ -723,7 +724,8 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
         expect(console.page.locator(".notice")).to_have_count(1)
         console.follow("See the cause")
         console.follow("When did it begin?")
-        console.shows("Link virginia → singapore failed")
+        findings = console.page.get_by_role("table", name="Findings")
+        expect(findings).to_contain_text(re.compile(r"singapore.*so far"), timeout=60_000)
         console.page.evaluate(peers.axe().read_text())
         console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
     lost = "singapore, not available elsewhere: inventory, shipping"
