@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 from types import FunctionType, ModuleType
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.structs import astuple
 
 from bench.sites.figure import Figure
@@ -118,7 +118,8 @@ def _reachable_mb(machine: Machine) -> float:
         if id(item) in seen or is_foreign or isinstance(item, type | ModuleType):
             continue
         seen.add(id(item))
-        size += sys.getsizeof(item)
+        # For a Raw, `getsizeof` returns an arbitrary number.
+        size += len(item) if isinstance(item, Raw) else sys.getsizeof(item)
         if isinstance(item, FunctionType):
             pending += item.__closure__ or ()
         elif isinstance(item, Struct):  # The collector does not know all rows, or all keys.
