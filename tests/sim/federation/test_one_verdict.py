@@ -8,7 +8,9 @@ import pytest
 
 from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.simulation.federation import Federation
+from tests.support.simulation.many_sites import mean_usage
 from tests.support.simulation.shared_keys import findings_at
+from tests.support.simulation.wan_meter import WanMeter
 
 pytestmark = pytest.mark.slow
 
@@ -66,3 +68,22 @@ def test_a_healthy_status_is_short_and_has_no_internals(federation: Federation) 
     assert len(hub.run("federation status").splitlines()) <= 7
     assert "generation" not in hub.run("federation status") + hub.as_root("status").output
     assert "generation" in hub.run("federation status -all")
+
+
+@starts_from(hub_with_two_shops)
+def test_a_till_that_is_switched_off_does_not_get_its_shop_probed_all_night(
+    federation: Federation,
+) -> None:
+    def bytes_per_s() -> float:
+        federation.sleep(2 * SETTLE_S)
+        meter.take()
+        federation.sleep(300)
+        return sum(mean_usage(meter.take(), ["dc3"], 300)[1].values())
+
+    till = federation.add("dc3", "c3", "client")
+    with WanMeter(federation.network).installed() as meter:
+        federation["u1"].restart()  # The meter counts only new connections.
+        usual = bytes_per_s()
+        till.power_off()
+        assert 0 < bytes_per_s() < 1.5 * usual
+    assert "machine-silent" in federation["s1"].run("federation history dc3")

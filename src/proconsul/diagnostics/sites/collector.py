@@ -36,6 +36,9 @@ ROUTE_FRESH_S = 30.0
 """How often a silent site is probed while requests follow it."""
 ABSENCE_FRESH_S = 300.0
 """The same for an often-offline site, whose absence is part of an ordinary day."""
+CLEARED_FRESH_S = 3600.0
+"""The same for a site whose route had no fault, until its report changes. A till that is switched off at
+night must not cost a metered link the handshakes of a probe every 30 s."""
 FOLLOWED_PROBES_S = 5.0
 """How long such a request waits for probes. Prometheus gives up after 10 s."""
 
@@ -49,7 +52,8 @@ class SiteCollector:
         self.own = OwnSite(parts)
         self.watch = SiteWatch(parts, self.own)
         self._routes = RouteProbes(parts)
-        self._silent: set[str] = set()
+        self._symptoms: dict[str, frozenset[str] | None] = {}
+        """The causes in each site's last report, or None if it was silent."""
         self._outages: tuple[object, list[Outage]] = None, []
         """The reports that were last compared, and the result."""
 
@@ -167,18 +171,27 @@ class SiteCollector:
         if request.only_services:
             return {}
         suspects = {name for name, report in reports.items() if _may_be_cut(report)}
-        returned = self._silent & reports.keys()
-        self._silent = (self._silent - returned) | silent
-        self._routes.forget((reports.keys() - suspects - {request.site}) | returned)
+        symptoms: dict[str, frozenset[str] | None] = dict.fromkeys(silent)
+        for name, report in reports.items():
+            symptoms[name] = frozenset(row.cause for row in report.findings)
+        self._routes.forget(
+            [name for name, now in symptoms.items() if now != self._symptoms.get(name, now)]
+        )
+        self._symptoms |= symptoms
         doubtful = silent | (suspects & {request.site} if request.site else suspects)
         if not request.follow:
             names = {*doubtful, request.site} - {""}
             return await self._routes.findings(
                 dict.fromkeys(names, 0.0), report_timeout_s(len(names)) + 1
             )
-        away = self._context.membership.roles.often_offline
-        fresh_s = {name: ABSENCE_FRESH_S if name in away else ROUTE_FRESH_S for name in doubtful}
+        fresh_s = {name: self._fresh_s(name, is_silent=name in silent) for name in doubtful}
         return await self._routes.findings(fresh_s, FOLLOWED_PROBES_S)
+
+    def _fresh_s(self, name: str, *, is_silent: bool) -> float:
+        if not is_silent:
+            return CLEARED_FRESH_S if self._routes.is_cleared(name) else ROUTE_FRESH_S
+        is_away = name in self._context.membership.roles.often_offline
+        return ABSENCE_FRESH_S if is_away else ROUTE_FRESH_S
 
     def _known(self) -> set[str]:
         """Returns all datacenters, also those that are listed but have never connected."""

@@ -54,8 +54,13 @@ class RouteProbes:
                     await self._round
         return {name: self._findings[name] for name in fresh_s if name in self._findings}
 
+    def is_cleared(self, name: str) -> bool:
+        """Returns True if the last probe of a site has found nothing that stops calls."""
+        found = self._findings.get(name)
+        return found is not None and not any(finding.severity.is_fault for finding in found)
+
     def forget(self, names: Collection[str]) -> None:
-        """Call it for the sites that respond, so that their next absence does not get an old cause."""
+        """Call it for the sites whose symptoms have changed, so that they do not keep an old cause."""
         for name in self._probed_at.keys() & names:
             del self._probed_at[name]
             self._findings.pop(name, None)
