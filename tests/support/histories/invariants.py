@@ -125,5 +125,6 @@ def withdrawals_hold(ledger: Ledger) -> None:
 
 def status_is_green(ledger: Ledger) -> None:
     for datacenter in ledger.datacenters:
-        status = ledger.federation.server(datacenter).status()
+        # The bait for hostile branches is a called service that does not exist.
+        status = ledger.federation.server(datacenter).status_without_services()
         assert status, f"the status of {datacenter} is not green:\n{status.output}"

@@ -247,9 +247,10 @@ class Operator:
                 )
                 has_sidecar = service.name in service.machine.units
                 if service.machine in ledger.machines and not (known and has_sidecar):
-                    assert not (has_sidecar and self._federation.server(datacenter).status()), (
-                        f"{service.label} has lost its token"
-                    )
+                    assert not (
+                        has_sidecar
+                        and self._federation.server(datacenter).status_without_services()
+                    ), f"{service.label} has lost its token"
                     service.deploy()
 
     def remove_withdrawn(self) -> None:

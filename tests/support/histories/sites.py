@@ -99,7 +99,7 @@ class Sites:
                 getattr(self._steps, kind)()
             self._await_rotation()
             federation.network.started_at += int(days) * DAY_S
-            federation.until(federation.server().status, RETURN_S)
+            federation.until(federation.server().status_without_services, RETURN_S)
             self._come_back(datacenter)
         self.counts.update(voyages=1)
 

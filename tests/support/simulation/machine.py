@@ -169,6 +169,13 @@ class Machine(Host):
         """Runs `federation status`. The result is true if it is green."""
         return self.try_run("federation status")
 
+    def status_without_services(self) -> Result:
+        """The same, but the result is also true if the only faults are services without an instance."""
+        result = self.status()
+        causes = re.findall(r" fails \(([\w-]+)\)", result.output)
+        is_only_services = causes and {*causes} <= {"service-down", "service-missing"}
+        return Result(0, result.output) if is_only_services else result
+
     def tunnelled(self) -> set[Host]:
         """Returns the machines that have a reverse tunnel to this gateway."""
         envoy = getattr(self.running.get("gateway"), "program", None)
