@@ -52,6 +52,8 @@ class RouteProbes:
                 }:
                     self._due |= due
                     await self._round
+                    # A round that has just ended returns synchronously, and does not start the next one.
+                    await asyncio.sleep(0)
         return {name: self._findings[name] for name in fresh_s if name in self._findings}
 
     def is_cleared(self, name: str) -> bool:
