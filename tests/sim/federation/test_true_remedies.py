@@ -142,6 +142,21 @@ def test_a_full_member_is_sent_to_the_primary_to_rotate_the_root(federation: Fed
     federation.until(lambda: t1.get("/v1/connect/ca/roots")["ActiveRootID"] != first)
 
 
+@starts_from(only_primary)
+def test_a_rotation_is_cross_signed_although_an_earlier_change_was_forced(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.run("connect ca rotate")
+    path = "/v1/connect/ca/configuration"
+    config = s1.get(path)
+    config["Config"]["LeafCertTTL"] = "48h"
+    s1.put(path, config | {"ForceWithoutCrossSigning": True})
+    s1.run("connect ca rotate")
+    (active,) = (root for root in s1.get("/v1/connect/ca/roots")["Roots"] if root["Active"])
+    assert active["IntermediateCerts"]
+
+
 @pytest.mark.parametrize("unit", ["agent", "gateway"])
 @starts_from(two_shops)
 def test_the_console_gets_the_name_of_the_shop_that_is_cut_off(

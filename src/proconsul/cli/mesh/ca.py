@@ -98,7 +98,9 @@ def rotate(parsed: Parsed) -> None:
         config = {
             k: v for k, v in (found["Config"] or {}).items() if k.lower() not in changed
         } | changes
-        client.mesh.set_ca_configuration(body={**found, "Config": config})
+        # The servers keep the flag of an earlier forced change, which would interrupt calls now.
+        body = {**found, "Config": config, "ForceWithoutCrossSigning": False}
+        client.mesh.set_ca_configuration(body=body)
     out(f"{datacenter} has a new root. Its proxies get new certificates by themselves.")
     if ttl_s <= WARN_BEFORE.total_seconds():
         out(
