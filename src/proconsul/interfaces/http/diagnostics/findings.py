@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from proconsul.diagnostics.sites.exposition import expose_findings
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.diagnosis.site_report import FindingsRequest
@@ -38,13 +40,17 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
 
 async def history(api: HttpApi, req: ApiRequest) -> Response:
     """Lists when the findings of each site began and ended."""
+    now_s = int(time.time())
+    moments: dict[str, int] = {}
     for name in ("since", "until"):
         try:
-            parse_moment(req.first(name), 0)
+            moments[name] = parse_moment(req.first(name), now_s)
         except ValueError:
             raise refused(
                 f"{name} must be a duration such as 24h, or a time such as 2027-01-03T22:00:00Z"
             ) from None
+    if 0 < moments["until"] <= moments["since"]:  # An empty period would look observed and healthy.
+        raise refused("since must be earlier than until")
     request = HistoryRequest(
         token=api.token(req),
         site=req.first("site").lower(),
