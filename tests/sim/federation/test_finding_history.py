@@ -10,7 +10,13 @@ import pytest
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
 from proconsul.rpc import methods
 from proconsul.util.clock import parse_rfc3339
-from tests.sim.federation.layouts import client_in_secondary, starts_from, three_servers
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    only_primary,
+    starts_from,
+    three_servers,
+    two_datacenters,
+)
 from tests.sim.federation.test_site_findings import token_with, two_shops
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -128,3 +134,80 @@ def test_the_history_outlives_the_leader_that_recorded_it(federation: Federation
     other.power_off()
     federation.sleep(45)
     assert entries(survivor, "dc1", "no-leader")[-1]["End"] == "ongoing"
+
+
+@starts_from(only_primary)
+def test_a_period_that_ends_before_it_begins_is_not_called_observed(federation: Federation) -> None:
+    result = federation["s1"].try_run("federation history -until 48h")
+    assert not result
+    assert "since must be earlier than until" in result.output
+
+
+@starts_from(only_primary)
+def test_the_finding_of_a_peer_names_no_service_that_the_token_may_not_read(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    assert s1.http("POST", "/v1/peering/token", {"PeerName": "acme"}).status == 200
+    source = {"Name": "web", "Peer": "acme", "Action": "allow"}
+    s1.put("/v1/config", {"Kind": "service-intentions", "Name": "payroll", "Sources": [source]})
+    federation.until(lambda: "payroll" in str(entries(s1, "dc1", "not-exported")))
+    token = token_with(s1, "operator", 'operator = "read"')
+    for path in (HISTORY, "/v1/internal/federation/findings"):
+        assert "payroll" in json.dumps(s1.get(path))
+        shown = json.dumps(s1.get(path, token))
+        assert ("not-exported" in shown, "acme" in shown, "payroll" in shown) == (True, True, False)
+
+
+def faults(machine: Machine, site: str) -> list[tuple[str, str, str]]:
+    rows = history(machine, site)["Entries"]
+    return [(row["Cause"], row["End"], row["Reason"]) for row in rows if row["Severity"] != "note"]
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_after_a_planned_promotion_the_new_primary_records_and_nobody_records_a_fault(
+    federation: Federation,
+) -> None:
+    s1 = federation.server("dc1")
+    t1 = federation.server("dc2")
+    federation.sleep(40)
+    federation.promote("dc2")
+    federation.sleep(70)
+    for server in (s1, t1):
+        assert len(entries(server, "dc2", "promotion")) == 1
+        assert faults(server, "dc1") + faults(server, "dc2") == []
+    assert not history(t1, "dc1", "since=85s")["Unknown"]
+    assert history(s1, "dc2", "since=30s")["Unknown"]
+
+
+@pytest.mark.slow
+@starts_from(two_shops)
+def test_a_hub_on_new_disks_gets_the_accounts_and_does_not_know_its_own_past(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    federation.sleep(30)
+    snapshot = federation.snapshot("dc1")
+    s1.lose_disk()
+    federation["c2"].stop("till")
+    federation.sleep(60)
+    federation["c2"].start("till")
+    federation.rebuild(s1, snapshot)
+    federation.sleep(90)
+    (till,) = entries(s1, "dc2", "service-down")
+    assert (till["IsAccount"], till["End"]) == (True, "ended")
+    assert sum(map(seconds, history(s1, "dc1", "since=170s")["Unknown"])) >= 60
+    assert not entries(s1, "dc2", "site-silent") + entries(s1, "dc3", "site-silent")
+
+
+@starts_from(only_primary)
+def test_a_finding_about_an_unknown_peer_needs_peering_read(federation: Federation) -> None:
+    s1 = federation["s1"]
+    service = {"Name": "web", "Consumers": [{"Peer": "acme"}]}
+    s1.put("/v1/config", {"Kind": "exported-services", "Name": "default", "Services": [service]})
+    federation.until(lambda: "acme" in str(entries(s1, "dc1", "unknown-peer")))
+    token = token_with(s1, "blind", 'operator = "read"\npeering = "deny"')
+    for path in (HISTORY, "/v1/internal/federation/findings"):
+        shown = json.dumps(s1.get(path, token))
+        assert ("unknown-peer" in shown, "acme" in shown) == (True, False)

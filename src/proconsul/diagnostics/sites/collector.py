@@ -18,6 +18,7 @@ from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 from proconsul.domain.diagnosis.site_report import (
+    MAY_NAME_SERVICES,
     FindingsReport,
     FindingsRequest,
     RankedRow,
@@ -222,6 +223,9 @@ class SiteCollector:
         if finding.peer and not authorizer.peering_read():
             remedy = investigate('ask again with a token that has peering = "read"')
             return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
+        if finding.peer and row.cause in MAY_NAME_SERVICES and not authorizer.reads_all("service"):
+            remedy = investigate("ask again with a global token that reads all services")
+            return replace(finding, reason=finding.cause.description, remedy=remedy)
         if site == self._context.datacenter:
             return finding
         steps = (

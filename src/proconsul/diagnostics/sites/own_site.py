@@ -255,7 +255,10 @@ class OwnSite:
         found += await self._upkeep()
         found += self._detours()
         if context.is_leader:
-            found += (await parts.peering.report("", EVERYTHING)).findings()
+            peering = await parts.peering.report("", EVERYTHING)
+            found += (finding for peer in peering.peers for finding in peer.findings())
+            # These keep their peer as well, because it decides who may read them.
+            found += (received(row, here) for row in peering.problems)
         return found
 
     async def _upkeep(self) -> list[Finding]:

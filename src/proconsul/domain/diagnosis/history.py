@@ -41,7 +41,7 @@ class Episode(GoStruct, frozen=True):
     """With `name`, the subject as in `FindingRow`. It decides who may read the episode."""
     name: str = ""
     reason: str = ""
-    """What was observed at its beginning. It names no other service than the subject."""
+    """What was observed at its beginning. Only that of a peer may list other services."""
     began_s: int = 0
     until_s: int = 0
     """The last time at which it held. `began_s <= until_s`."""

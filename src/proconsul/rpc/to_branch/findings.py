@@ -125,6 +125,8 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
     if row.cause == h.LEADER:
         return replace(checked, kind="", name="", severity=Severity.NOTE)
     cause = OWN_CAUSES.get(row.cause, health.BRANCH_REPORTS)
+    if row.kind == "peer":  # Its reason names the peer, which not every reader may see.
+        return replace(checked, cause=cause.code)
     return replace(checked, cause=cause.code, kind="", name="")
 
 
@@ -133,6 +135,7 @@ def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
         quoted_reason(branch, row.reason),
         datacenter=branch,
         node=plain_name(row.node),
+        peer=plain_name(row.name) if row.kind == "peer" else "",
         severity=row.severity,
     )
     return FindingRow.of(finding)

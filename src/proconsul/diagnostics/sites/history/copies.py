@@ -74,10 +74,11 @@ class HistoryCopies:
 
     def _account(self, since_s: int) -> h.SiteHistory:
         own = self._store.read(self._context.datacenter)
+        episodes = (row for row in own.episodes if row.cause != h.TRUST_BUNDLE)
         return replace(
             own,
             observed=tuple(period for period in own.observed if period[1] >= since_s),
-            episodes=tuple(row for row in own.episodes if row.until_s >= since_s),
+            episodes=tuple(row for row in episodes if row.until_s >= since_s),
         )
 
     async def fetch_account(self, name: str, gap: h.Period) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.diagnosis.site_report import MAY_NAME_SERVICES
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import parse_moment, rfc3339
@@ -50,10 +52,11 @@ async def read_history(
     sites = []
     for name in [request.site] if request.site else sorted(names):
         history = store.read(name)
-        may_read = await _permissions(parts, request.token, authorizer, history)
-        episodes = visible(
-            [*_joined(history), *_promotions(parts, name)], may_read, request.service
-        )
+        of_site = await _site_authorizer(parts, request.token, authorizer, history)
+        episodes = [*_joined(history), *_promotions(parts, name)]
+        if not (of_site and of_site.reads_all("service")):
+            episodes = [*map(_without_listed_services, episodes)]
+        episodes = visible(episodes, partial(_may_read, authorizer, of_site), request.service)
         recorded_s = _recorded_until(store.current.get(name), now_s)
         sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
     primary = context.config.identity.primary_datacenter
@@ -97,23 +100,33 @@ def _promotions(parts: SiteParts, site: str) -> Iterator[h.Episode]:
             )
 
 
-async def _permissions(
+async def _site_authorizer(
     parts: SiteParts, token: str, authorizer: Authorizer, history: h.SiteHistory
-) -> Callable[[h.Episode], bool]:
-    """A service needs `service:read` as its site would decide it. If that is not known, it is hidden."""
-    of_site = authorizer if history.name == parts.context.datacenter else None
-    if of_site is None and any(row.kind == "service" for row in history.episodes):
+) -> Authorizer | None:
+    """Returns the token's permissions as the site would decide them, or None if unknown or not needed."""
+    if history.name == parts.context.datacenter:
+        return authorizer
+    if any(row.kind in ("service", "peer") for row in history.episodes):
         with suppress(ProconsulError):
-            of_site = await parts.tokens.resolve_in(
+            return await parts.tokens.resolve_in(
                 history.name, token, default_allow=history.default_allow
             )
+    return None
 
-    def may_read(episode: h.Episode) -> bool:
-        if episode.kind == "service":
-            return of_site is not None and of_site.service_read(episode.name)
-        return episode.kind != "peer" or authorizer.peering_read()
 
-    return may_read
+def _may_read(authorizer: Authorizer, of_site: Authorizer | None, episode: h.Episode) -> bool:
+    if episode.kind == "service":
+        return of_site is not None and of_site.service_read(episode.name)
+    return episode.kind != "peer" or authorizer.peering_read()
+
+
+def _without_listed_services(episode: h.Episode) -> h.Episode:
+    if episode.kind != "peer" or episode.cause not in MAY_NAME_SERVICES:
+        return episode
+    reason = (
+        f"it concerns the peer {episode.name}, and only a token that reads all services sees more"
+    )
+    return replace(episode, reason=reason)
 
 
 def visible(

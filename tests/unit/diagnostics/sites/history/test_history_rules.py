@@ -9,10 +9,12 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history import store as store_module
 from proconsul.diagnostics.sites.history.reading import entries_of, visible
-from proconsul.diagnostics.sites.history.recording import Look, Recording
+from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
 from proconsul.diagnostics.sites.history.store import HistoryStore
+from proconsul.diagnostics.sites.own_site import received
 from proconsul.domain.diagnosis import history as h
-from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.rpc import methods
 from proconsul.rpc.to_branch.reports import checked_report
 
@@ -80,6 +82,17 @@ async def test_a_hostile_branch_writes_only_into_its_own_gap_and_evicts_only_its
     assert {row.cause for row in told} <= {"service-down", "branch-reports"}
     assert "`" not in str(history)
     assert (h.known_periods(history), history.default_allow) == ([(0, 100)], False)
+
+
+def test_the_peers_of_a_branch_stay_hidden_from_a_token_without_peering_read() -> None:
+    reason = "the peer acme has no stream"
+    episode = h.Episode("not-dialed", Severity.CRITICAL, "", "peer", "acme", reason, 1, 2)
+    copy = checked_report(methods.STATUS_HISTORY, h.HistoryCopy(sites=(shop(episode),)), "shop")
+    row = FindingRow(cause="not-dialed", kind="peer", name="acme", reason=reason)
+    report = checked_report(methods.STATUS_FINDINGS, SiteReport(findings=(row,)), "shop")
+    observed = episodes_of([received(report.findings[0], "shop")])
+    shown = visible([*copy.sites[0].episodes, *observed], lambda row: row.kind != "peer", "")
+    assert (len(shown), "acme" in str(shown)) == (2, False)
 
 
 def test_an_account_is_corrected_for_the_clock_of_its_site() -> None:
