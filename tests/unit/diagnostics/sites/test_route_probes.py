@@ -6,6 +6,8 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
+from typing_extensions import override
+
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -16,6 +18,7 @@ class CountedAges(dict[str, float]):
 
     reads = 0
 
+    @override
     def items(self) -> Any:
         self.reads += 1
         assert self.reads < 100, "the caller blocks the event loop"
