@@ -123,6 +123,7 @@ class ServerInMemory:
         self.consistent = 0
         self.is_empty = False
         self.recovered_ms = 0
+        self.restores = 0
         self.is_branch = False
         self.is_leader = True
         self.refuses = 0

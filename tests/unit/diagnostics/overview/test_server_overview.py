@@ -33,7 +33,7 @@ async def test_a_dead_server_is_named() -> None:
     servers.errors["s3"] = ConnectionRefusedError("refused")
     assert await advice(servers) == (
         "degraded",
-        ["server-unreachable s3", "still-in-raft s3", "no-tolerance"],
+        ["server-unreachable s3", "no-tolerance", "still-in-raft s3"],
     )
     silent, member, _ = (await ServerOverviews(servers.client).get("dc1")).advice
     assert silent.advice == sentence(SERVER_UNREACHABLE.found(node="s3").advice)

@@ -43,7 +43,8 @@ def test_every_type_of_the_api_with_a_cause_or_a_remedy_has_the_fields_of_a_find
         for name, own in fields.items()
         if own & {"cause", "remedy"} and not own >= fields["Finding"]
     ]
-    assert others == ["SnapshotsReport"]  # It is the evidence for a finding in the same response.
+    # A past finding has no remedy, and a report on snapshots is the evidence for a finding beside it.
+    assert others == ["HistoryEntry", "SnapshotsReport"]
 
 
 def test_a_step_says_where_and_what_and_has_its_command() -> None:
