@@ -13,7 +13,6 @@ import random
 from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from enum import EnumType
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
@@ -41,6 +40,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.codec.decoding import decode_large, token_in
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
@@ -434,8 +434,8 @@ def _filled(type_: Any, depth: int = 0) -> Any:
     origin = get_origin(type_)
     if origin in {UnionType, Union}:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
-    if isinstance(type_, EnumType):
-        return next(iter(type_))
+    if type_ is Severity:
+        return Severity.WARNING
     if type_ is ConfigEntry:
         return from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     if type_ is msgspec.Raw:

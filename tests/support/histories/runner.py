@@ -453,6 +453,6 @@ class _Run:
         self._operator.deploy_services()
         self._optional.converge()
         self._optional.shared_keys.copies_agree()
+        self.replication.copies_agree()  # The next check writes, and followers apply that later.
         invariants.calls_follow(ledger, "allow")
-        self.replication.copies_agree()
         invariants.status_is_green(ledger)
