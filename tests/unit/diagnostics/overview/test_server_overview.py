@@ -35,7 +35,7 @@ async def test_a_dead_server_is_named() -> None:
         "degraded",
         ["server-unreachable s3", "no-tolerance", "still-in-raft s3"],
     )
-    silent, member, _ = (await ServerOverviews(servers.client).get("dc1")).advice
+    silent, _, member = (await ServerOverviews(servers.client).get("dc1")).advice
     assert silent.advice == sentence(SERVER_UNREACHABLE.found(node="s3").advice)
     assert "`proconsul force-leave s3`" in member.remedy
 
