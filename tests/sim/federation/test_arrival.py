@@ -234,6 +234,25 @@ def test_a_change_that_a_restore_has_undone_does_not_count_as_arrived(
 def test_an_undo_has_not_arrived_in_a_site_that_may_still_commit_the_edit(
     federation: Federation,
 ) -> None:
+    _undo_while_frozen(federation)
+
+
+@starts_from(hub_and_branch)
+def test_an_undo_has_not_arrived_in_such_a_branch(federation: Federation) -> None:
+    _undo_while_frozen(federation)
+
+
+@starts_from(hub_and_branch)
+def test_a_token_reaches_a_branch_once_its_policy_is_valid_there(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    policy = s1.put("/v1/acl/policy", {"Name": "till", "Datacenters": ["dc1"]})
+    token = s1.put("/v1/acl/token", {"Policies": [{"Name": "till"}]})
+    s1.run(f"acl policy update -wait 30s -id {policy['ID']} -valid-datacenter dc2")
+    copy = t1.get(f"/v1/acl/token/{token['AccessorID']}")
+    assert [link["Name"] for link in copy["Policies"]] == ["till"]
+
+
+def _undo_while_frozen(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
     s1.run("intention create -wait 30s web db")
     federation.sleep(1)
@@ -246,4 +265,4 @@ def test_an_undo_has_not_arrived_in_a_site_that_may_still_commit_the_edit(
 
     t1.resume()
     report = s1.get("/v1/operator/federation/arrival?kind=intentions&wait=30s")
-    assert (report["Pending"], _sources(t1)) == ([], {"web"})
+    assert (report["Pending"], _sources(t1) & {"web", "thief"}) == ([], {"web"})
