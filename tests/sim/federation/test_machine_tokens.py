@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 
 import pytest
 
+from proconsul.domain.federation.sync import RowKind
 from proconsul.federation.sync import publisher
+from proconsul.federation.sync.acl_plan import AclPlanner
+from proconsul.federation.sync.acl_rows import AclReader
+from proconsul.federation.sync.plan import TreeDifference
+from proconsul.federation.sync.source import UnitSource
+from proconsul.federation.sync.tree import empty_tree
+from proconsul.federation.sync.views import SiteView
+from proconsul.state.sorted_rows import SortedRows
+from proconsul.util.steps import run_to_completion
 from tests.sim.federation.layouts import (
     one_server,
     only_primary,
@@ -17,6 +27,7 @@ from tests.sim.federation.layouts import (
 )
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.replicas import server_of
 from tests.support.simulation.services import Service
 
 
@@ -196,3 +207,25 @@ def test_a_server_does_not_keep_watching_its_tokens_in_a_deposed_primary(
     t1.power_on()
     federation.until(lambda: federation.promote("dc2", force=True))
     federation.until(lambda: accepts(t1, *secrets(u1).values()), 30)
+
+
+@starts_from(two_datacenters)
+def test_the_lost_token_of_a_machine_is_not_deleted_early(federation: Federation) -> None:
+    t1 = federation["t1"]
+    ordinary = federation["s1"].put("/v1/acl/token", {})
+    federation.until(lambda: accepts(t1, ordinary["SecretID"]))
+    context = server_of(t1).context
+
+    async def deleted_if_the_primary_has_no_tokens() -> set[str]:
+        source = UnitSource(context.store, AclReader(context, serves_branches=False))
+        state = await source.refresh()
+        view = SiteView(None, asyncio.Lock())
+        kinds = RowKind.TOKENS, RowKind.LIVE_TOKENS
+        local = {kind: (await view.tree(kind, state)).tree for kind in kinds}
+        difference = TreeDifference(local, {RowKind.LIVE_TOKENS: empty_tree(SortedRows())})
+        plan = run_to_completion(AclPlanner(context).plan_urgent(difference))
+        return {accessor for command in plan.commands for accessor in command.deleted}
+
+    deleted = t1.wait(deleted_if_the_primary_has_no_tokens(), unit="agent")
+    assert ordinary["AccessorID"] in deleted
+    assert t1.get("/v1/acl/token/self", secrets(t1)["agent"])["AccessorID"] not in deleted
