@@ -149,12 +149,6 @@ def _deleted_gateway_token(node: str) -> Fault:
     return Fault(_site_of(node), "gateway-token", begin, end, remedy)
 
 
-def _also_blamed_on(cause: str, fault: Fault) -> Fault:
-    """Only the matrix has the rule that joins these two causes, so the other views show both as roots."""
-    views = "federation status", "federation status SITE", "the console"
-    return replace(fault, gaps=dict.fromkeys(views, Gap(is_red=True, causes={fault.cause, cause})))
-
-
 MATRIX = "federation status -matrix"
 _GREEN = Gap(is_red=False, causes=set())
 _AGENT = "run `systemctl restart proconsul`"
@@ -191,8 +185,7 @@ def _of_outbound_only() -> Iterator[tuple[str, Fault]]:
         "shop service",
         _stopped("c2", "till", "service-down", "restart the sidecar of till on c2"),
     )
-    gap = Gap(is_red=True, causes={"machine-silent", "service-down"})
-    yield "shop client", replace(_without_power("machine-silent", "c2"), gaps={MATRIX: gap})
+    yield "shop client", _without_power("machine-silent", "c2")
 
 
 def _of_branch() -> Iterator[tuple[str, Fault]]:
@@ -209,16 +202,16 @@ def _of_branch() -> Iterator[tuple[str, Fault]]:
     yield "branch clock", replace(_wrong_clock("u1"), gaps=unseen)
     remedy = "u1, run `proconsul maint -disable`"
     maintenance = _in_maintenance("u1", "node-maintenance", remedy)
-    yield "branch maintenance", _also_blamed_on("no-return-route", maintenance)
+    # A finding does not say that the instance in maintenance is a gateway, so it explains no lost route.
+    gap = Gap(is_red=True, causes={"node-maintenance", "no-return-route"})
+    views = "federation status", "federation status SITE", "the console"
+    yield "branch maintenance", replace(maintenance, gaps=dict.fromkeys(views, gap))
 
 
 def _of_member() -> Iterator[tuple[str, Fault]]:
-    agent = _stopped("v1", "agent", "server-unreachable", f"v1, {_AGENT}")
-    yield "member agent", _also_blamed_on("gateway-agent-down", agent)
+    yield "member agent", _stopped("v1", "agent", "server-unreachable", f"v1, {_AGENT}")
     yield "member gateway", _stopped("v1", "gateway", "remote-gateway-unreachable")
-    gap = Gap(is_red=False, causes={"server-unreachable"})
-    server = _stopped("v2", "agent", "server-unreachable", f"v2, {_AGENT}")
-    yield "member server", replace(server, gaps={MATRIX: gap})
+    yield "member server", _stopped("v2", "agent", "server-unreachable", f"v2, {_AGENT}")
     yield "member quorum", _without_power("server-unreachable", "v2", "v3")
     yield "member power", _without_power("remote-gateway-unreachable", "v1", "v2", "v3")
     yield "member link", _cut("dc1", "dc4", "remote-gateway-unreachable", both=True)

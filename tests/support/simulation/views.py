@@ -61,7 +61,10 @@ def _matrix(server: Machine) -> Verdict:
     result = server.try_run("federation status -matrix -format json")
     report = json.loads(result.stdout)
     problems = [cause["Problem"] for cause in report["Causes"]]
-    return _of_rows(problems + report.get("Findings", []), is_red=_is_red(result.status))
+    shown = {(row["Datacenter"], row["Cause"]) for row in problems}
+    others = report.get("Findings", [])
+    problems += (row for row in others if (row["Datacenter"], row["FollowsFrom"]) not in shown)
+    return _of_rows(problems, is_red=_is_red(result.status))
 
 
 def _status(server: Machine) -> Verdict:

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 
 from msgspec import to_builtins
+from msgspec.structs import replace
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -30,7 +31,9 @@ from proconsul.diagnostics.overview.matrix_rows import (
     MatrixReplication,
     MatrixRow,
 )
+from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.diagnosis.site_report import FindingsReport, RankedRow
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
@@ -48,10 +51,10 @@ def show_matrix(parsed: Parsed) -> int:
     others = _beyond_probes(client, report)
     if others:
         document = {**document, "Findings": to_builtins(others)}
-    paragraphs = chain(_paragraphs(parsed, report), _site_findings(parsed, others))
+    paragraphs = chain(_paragraphs(parsed, report), _site_findings(parsed, report, others))
     out_result(parsed, document, "" if wants_json(parsed) else "\n\n".join(paragraphs))
-    states = (report.state, *(cause.state for cause in report.causes))
-    severities = (*(state.severity for state in states), *(row.severity for row in others))
+    rows = (*(cause.problem for cause in report.causes), *others)
+    severities = (report.state.severity, *(row.severity for row in rows))
     return int(any(severity and severity.is_fault for severity in severities))
 
 
@@ -64,17 +67,30 @@ def _beyond_probes(client: Client, report: MatrixReport) -> list[RankedRow]:
         return []
     shown = {(cause.problem.datacenter, cause.problem.cause) for cause in report.causes}
     rows = *sites.about_services(), *sites.about_upkeep()
-    return [row for row in rows if (row.datacenter, row.cause) not in shown]
+    others = [row for row in rows if (row.datacenter, row.cause) not in shown]
+    problems = (*(cause.problem for cause in report.causes), *others)
+    roots = dict(root_causes_first(map(received_finding, problems)))
+    return [
+        replace(row, follows_from=root.cause.code)
+        if (root := roots[received_finding(row)])
+        else row
+        for row in others
+    ]
 
 
-def _site_findings(parsed: Parsed, rows: Sequence[RankedRow]) -> Iterator[str]:
+def _site_findings(
+    parsed: Parsed, report: MatrixReport, rows: Sequence[RankedRow]
+) -> Iterator[str]:
+    """Yields a paragraph for each. A consequence of one of the matrix's causes has no remedy of its own."""
+    titles = {(row.problem.datacenter, row.problem.cause): row.title for row in report.causes}
     shown = rows if parsed["all"] else rows[:TABULATED_MAX]
     for row in shown:
+        root = titles.get((row.datacenter, row.follows_from))
         lines = (
             f"{row.datacenter} reports:",
             f"  {row.cause}: {row.reason}",
             f"  severity: {row.severity}",
-            f"  what to do: {row.advice}",
+            f"  follows from: {root}" if root else f"  what to do: {row.advice}",
         )
         yield "\n".join(map(printable, lines))
     if omitted := len(rows) - len(shown):
@@ -188,6 +204,8 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         problem = cause.problem
         lines = [f"{cause.title}:", f"  {problem.cause}: {problem.reason}"]
         lines.append(f"  severity: {cause.state.severity}")
+        if problem.severity not in (None, cause.state.severity):
+            lines[-1] += f", but a consequence is {problem.severity}"
         if cause.symptoms:
             lines.append(f"  noticed at: {some_names(cause.symptoms)}".replace("→", "to"))
         lines.append(f"  what to do: {problem.advice or 'Ask again.'}")

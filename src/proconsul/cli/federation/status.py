@@ -20,6 +20,7 @@ from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.reports import decode_report, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.domain.diagnosis.faults import Viewpoint
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
@@ -108,7 +109,8 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     if shows_all or not report.healthy:
         yield from _internals(report)
     yield ""
-    ranked = root_causes_first(findings_of(report))
+    viewpoint = Viewpoint(report.datacenter, report.primary_datacenter, report.branches)
+    ranked = root_causes_first(findings_of(report), viewpoint)
     rows = report.datacenters
     if len(rows) > TABULATED_MAX and not shows_all:
         yield from headline(status_groups(report, ranked))

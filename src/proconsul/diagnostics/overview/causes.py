@@ -1,7 +1,7 @@
-"""Groups the problems of the matrix by their cause. There is no I/O here.
+"""Formats the root causes of the matrix. There is no I/O here.
 
-Each server names the fault behind its failed probes (`federation.status.blame`). This module joins the faults
-that only the whole matrix shows to be the same, as Alertmanager's inhibition rules do for alerts.
+Each failed row becomes a finding, and `root_causes_first` ranks these together with the findings that
+`federation status` shows. This module has no rule about which fault explains another.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, State, problem_of, worst
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import health, maintenance, replication, routes
-from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
+from proconsul.domain.diagnosis.causes import maintenance, routes
+from proconsul.domain.diagnosis.faults import VIEW, Viewpoint
+from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status import blame
 from proconsul.federation.status.reports import HEALTH, Probe
 
-_VIEW = "view"
 _OWN_FINDING = "finding"
 _TITLES = {
     Component.GATEWAY: "The route through a gateway of {} fails",
@@ -34,12 +34,15 @@ _TITLES = {
     Component.CLOCK: "The clocks differ",
     HEALTH: "A health check reports: {}",
     Component.LINK: "{} do not reach each other",
-    _VIEW: "{} does not report",
+    VIEW: "{} does not report",
 }
 
 
 class RootCause(ReportRecord, frozen=True):
-    """One fault. `links` are the routes that it cuts, as `from/to`; `dc/dc` if a datacenter fails inside."""
+    """One fault. `links` are the routes that it cuts, as `from/to`; `dc/dc` if a datacenter fails inside.
+
+    The severity of `problem` also counts the failed health checks that follow from it, unlike `state`.
+    """
 
     id: str = field(name="ID")
     title: str
@@ -58,6 +61,21 @@ class _Symptom(NamedTuple):
     node: str = ""
     link: str = ""
 
+    def finding(self, home: str) -> Finding:
+        source, _, target = self.link.partition("/")
+        return Finding(
+            cause=cause_named(self.problem.cause),
+            reason=self.problem.reason,
+            remedy=self.problem.steps,
+            severity=self.state.severity,
+            datacenter=self.problem.datacenter,
+            node=self.node,
+            fault=self.fault,
+            seen_from=source or home,
+            cut=(source, target) if self.link else None,
+            is_member=bool(self.node),
+        )
+
 
 def root_causes(
     home: str,
@@ -72,97 +90,64 @@ def root_causes(
 
     `home` is the datacenter of the agent, and `reported` has what `federation status` shows there.
     """
-    symptoms = [symptom for datacenter in datacenters for symptom in _of_members(datacenter)]
-    for link in sorted(links, key=lambda link: link.source != home):
-        if link.problem and link.state not in (State.UNKNOWN, State.OFFLINE):
-            fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
-            label = f"{link.source} → {link.to}"
-            cut = f"{link.source}/{link.to}"
-            cut = cut if link.state is State.FAILS and blame.cuts_calls(fault) else ""
-            symptoms.append(
-                _Symptom(fault, Component.LINK, label, link.state, link.problem, link=cut)
-            )
-    symptoms += (symptom for datacenter in datacenters for symptom in _of_whole(datacenter))
-    symptoms += _of_mesh(datacenters, links)
-    ranked = [_detach_lockout(row) for row in root_causes_first(reported)]
-    faults = _name_faults(ranked, reported)
-    # A gateway's row may have the problem of a health check, whose fault has only now been named.
-    checks = {
-        problem_of(row): faults[found] for found, row in reported.items() if row.part == HEALTH
-    }
-    symptoms = [row._replace(fault=checks.get(row.problem, row.fault)) for row in symptoms]
-    symptoms += (_of_finding(row, faults[row.finding], reported[row.finding]) for row in ranked)
-    declared = _declared_consequences(ranked, faults)
-    parents: dict[str, str] = {}
+    symptoms = [
+        *(symptom for datacenter in datacenters for symptom in _of_members(datacenter)),
+        *_of_links(home, links),
+        *(symptom for datacenter in datacenters for symptom in _of_whole(datacenter)),
+        *_of_mesh(datacenters, links),
+    ]
+    probes = {_with_fault(finding, probe): probe for finding, probe in reported.items()}
+    # A row may merely repeat a health check, as that of a gateway in maintenance does.
+    checks = {problem_of(probe): found for found, probe in probes.items() if probe.part == HEALTH}
+    findings = [_finding_of(symptom, checks.get(symptom.problem), home) for symptom in symptoms]
+    ranked = root_causes_first(
+        (*probes, *sorted(findings, key=lambda finding: finding.fault)),
+        Viewpoint(home, primary, branches),
+    )
+    ids = _name_faults(ranked)
+    root_ids = {finding: ids[root or finding] for finding, root in ranked}
+    groups: dict[str, list[_Symptom]] = {root_id: [] for root_id in root_ids.values()}
+    for symptom, finding in zip(symptoms, findings, strict=True):
+        groups[root_ids[finding]].append(symptom._replace(fault=ids[finding]))
+    severities: dict[str, list[Severity]] = {root_id: [] for root_id in groups}
+    for row in ranked:
+        if probe := probes.get(row.finding):
+            groups[root_ids[row.finding]].append(_of_finding(row, ids[row.finding], probe))
+            severities[root_ids[row.finding]].append(row.finding.severity)
     names = {datacenter.name for datacenter in datacenters}
-
-    def root(fault: str) -> str:
-        while fault in parents:
-            fault = parents[fault]
-        return fault
-
-    for effect, cause in (*_consequences(home, primary, datacenters, symptoms), *declared):
-        origin = cause.partition("/")[2]
-        place = effect.partition("/")[2]
-        if origin in branches and origin not in (home, place) and place in names:
-            continue  # The fault of a branch must not hide that of another datacenter.
-        if effect not in parents and root(cause) != effect:
-            parents[effect] = cause
-    groups: dict[str, list[_Symptom]] = {}
-    for symptom in symptoms:
-        groups.setdefault(root(symptom.fault), []).append(symptom)
-    in_order = dict.fromkeys((*map(root, faults.values()), *sorted(groups)))
-    causes = [_cause(fault, groups[fault], names) for fault in in_order]
+    causes = [_cause(fault, group, severities[fault], names) for fault, group in groups.items()]
     return sorted(causes, key=lambda cause: cause.state.severity.rank)
 
 
-def _detach_lockout(ranked: RankedFinding) -> RankedFinding:
-    """Makes a locked-out machine a root cause if only a cut elsewhere explains it.
-
-    A cut can delay the machine's check, but its fault may be local, and a symptom shows no remedy.
-    """
-    finding, root = ranked
-    if root is None or finding.cause is not health.MACHINE_LOCKED_OUT:
-        return ranked
-    is_same_machine = root.node and (root.datacenter, root.node) == (
-        finding.datacenter,
-        finding.node,
-    )
-    if is_same_machine or root.cause in (health.AUTHORITY_INVALID, routes.CLOCK_SKEW):
-        return ranked
-    return RankedFinding(finding, None)
+def _with_fault(finding: Finding, probe: Probe) -> Finding:
+    """A failed probe that names no component concerns its whole datacenter."""
+    if finding.fault or probe.part == HEALTH:
+        return finding
+    return replace(finding, fault=f"{Component.DATACENTER}/{finding.datacenter}")
 
 
-def _name_faults(
-    ranked: Sequence[RankedFinding], reported: Mapping[Finding, Probe]
-) -> dict[Finding, str]:
-    """Returns the fault of each finding. Equal health checks are numbered, as their remedies differ."""
-    faults = {}
+def _finding_of(symptom: _Symptom, check: Finding | None, home: str) -> Finding:
+    """Returns the finding of a row. `check` is the health check that has the same problem, if any."""
+    if check is None:
+        return symptom.finding(home)
+    return symptom._replace(fault=check.fault).finding(home) if check.fault else check
+
+
+def _name_faults(ranked: Sequence[RankedFinding]) -> dict[Finding, str]:
+    """Returns the ID of each finding. Equal health checks are numbered, as their remedies differ."""
+    ids = {}
     counts = Counter[str]()
     for finding, _ in ranked:
-        fault = finding.fault or f"{Component.DATACENTER}/{finding.datacenter}"
-        if reported[finding].part == HEALTH and not finding.fault:
+        ids[finding] = finding.fault
+        if not finding.fault:
             code = finding.cause.code
             counts[code] += 1
-            fault = f"{HEALTH}/{code}" + (f" ({counts[code]})" if counts[code] > 1 else "")
-        faults[finding] = fault
-    return faults
-
-
-def _declared_consequences(
-    ranked: Sequence[RankedFinding], faults: Mapping[Finding, str]
-) -> Iterator[tuple[str, str]]:
-    """Yields pairs of a fault and the fault from which it follows according to the catalog."""
-    for finding, root in ranked:
-        if root:
-            yield faults[finding], faults[root]
-        # The matrix has its own rows for replication, which a health check may explain.
-        if not finding.fault and finding.cause in replication.FAILS.follows_from:
-            yield f"{Component.REPLICATION}/{finding.datacenter}", faults[finding]
+            ids[finding] = f"{HEALTH}/{code}" + (f" ({counts[code]})" if counts[code] > 1 else "")
+    return ids
 
 
 def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
-    """A health check that a root cause explains is listed there, and leaves its severity unchanged."""
+    """A health check that a root cause explains is listed there, and leaves its state unchanged."""
     finding = ranked.finding
     problem = problem_of(probe)
     # A row may name no datacenter, because its position in the report says which one it concerns.
@@ -186,6 +171,16 @@ def _of_members(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
                 yield _Symptom(fault, kind, f"{noun} {node}", State.DEGRADED, part.problem, node)
 
 
+def _of_links(home: str, links: Sequence[rows.Link]) -> Iterator[_Symptom]:
+    for link in sorted(links, key=lambda link: link.source != home):
+        if link.problem and link.state not in (State.UNKNOWN, State.OFFLINE):
+            fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
+            label = f"{link.source} → {link.to}"
+            is_cut = link.state is State.FAILS and blame.cuts_calls(fault)
+            cut = f"{link.source}/{link.to}" if is_cut else ""
+            yield _Symptom(fault, Component.LINK, label, link.state, link.problem, link=cut)
+
+
 def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
     """Yields the problems of its replication, and its own unless a part or a health check has the same."""
     name = datacenter.name
@@ -203,7 +198,7 @@ def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
         and (not problem.fault or problem.part == HEALTH)
     )
     if problem and view not in (Freshness.PENDING, Freshness.OFFLINE) and not is_repeated:
-        part = _VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else Component.DATACENTER
+        part = VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else Component.DATACENTER
         fails_inside = view is Freshness.LIVE and datacenter.state is State.FAILS
         fault = problem.fault or f"{part}/{name}"
         cut = f"{name}/{name}" if fails_inside else ""
@@ -226,52 +221,16 @@ def _of_mesh(
             yield _Symptom(fault, Component.LINK, "", State.DEGRADED, problem, link=cut)
 
 
-def _consequences(
-    home: str,
-    primary: str,
-    datacenters: Sequence[rows.MatrixDatacenter],
+def _cause(
+    fault: str,
     symptoms: Sequence[_Symptom],
-) -> Iterator[tuple[str, str]]:
-    """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
-    cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}
-    outgoing: dict[str, list[str]] = {}
-    for link, fault in sorted(cuts.items()):
-        outgoing.setdefault(link.partition("/")[0], []).append(fault)
-    keys = f"{Component.GOSSIP_KEY}/"
-    unrouted = routes.GATEWAY_ROUTES_NOTHING.code
-    without_servers = {symptom.fault for symptom in symptoms if symptom.problem.cause == unrouted}
-    nodes: dict[str, set[str]] = {}
-    for symptom in symptoms:
-        nodes.setdefault(symptom.fault, set()).update(filter(None, [symptom.node]))
-    for datacenter in datacenters:
-        name = datacenter.name
-        parts = Component.DATACENTER, Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE
-        vague, gateway, servers, certificate = (f"{part}/{name}" for part in parts)
-        known = [fault for fault in (gateway, servers, certificate) if fault in nodes]
-        if nodes.get(gateway) and nodes[gateway] <= nodes.get(servers, set()):
-            yield gateway, servers  # they share a machine
-        elif gateway in without_servers and servers in nodes:
-            yield (gateway, servers) if nodes[servers] else (servers, gateway)
-        if cut := cuts.get(f"{home}/{name}") or (keys if keys in nodes else ""):
-            yield from ((vague, cut), (f"{_VIEW}/{name}", cut))
-        yield from ((vague, cause) for cause in (*known, *outgoing.get(name, ())))
-        if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
-            yield f"{Component.REPLICATION}/{name}", cut
-    yield from _mutual_blame(cuts, nodes)
+    severities: Sequence[Severity],
+    datacenters: Collection[str],
+) -> RootCause:
+    """Members come first among the symptoms, and their own problems have the most precise remedies.
 
-
-def _mutual_blame(cuts: dict[str, str], nodes: dict[str, set[str]]) -> Iterator[tuple[str, str]]:
-    """If two datacenters blame each other, the one with a failed member is at fault, or else the network."""
-    for link, fault in cuts.items():
-        source, _, to = link.partition("/")
-        back = cuts.get(f"{to}/{source}", "")
-        blame_each_other = fault.endswith(f"/{to}") and back.endswith(f"/{source}")
-        if source != to and blame_each_other and not nodes[fault]:
-            yield fault, back if nodes[back] else blame.link(source, to)
-
-
-def _cause(fault: str, symptoms: Sequence[_Symptom], datacenters: Collection[str]) -> RootCause:
-    """Members come first among the symptoms, and their own problems have the most precise remedies."""
+    `severities` are those of the findings that `federation status` shows for this cause.
+    """
     kind, _, place = fault.partition("/")
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
     members = [symptom for symptom in own if symptom.node and symptom.kind == kind]
@@ -296,7 +255,8 @@ def _cause(fault: str, symptoms: Sequence[_Symptom], datacenters: Collection[str
     labels = dict.fromkeys(symptom.label for symptom in symptoms if symptom.label)
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
-    problem = replace(_most_precise(own), severity=state.severity)
+    most_urgent = min((state.severity, *severities), key=lambda severity: severity.rank)
+    problem = replace(_most_precise(own), severity=most_urgent)
     if place in datacenters:  # A probe names the datacenter that it has asked, or none.
         problem = replace(problem, datacenter=place)
     elif not problem.datacenter:

@@ -134,7 +134,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     causes = root_causes(
         home, primary, datacenters, links, reported=reported, branches=status.branches
     )
-    hashes.append(hash(frozenset((cause.id, cause.state) for cause in causes)))
+    hashes.append(hash(frozenset((row.id, row.state, row.problem.severity) for row in causes)))
     return Matrix(
         primary, worst(states), datacenters, links, causes, hash((*hashes, topology)), *topology
     )

@@ -127,7 +127,10 @@ class Cause(Struct, frozen=True, eq=False):
             remedy=self.remedy_for(**place, **(values or {})) if remedy is None else remedy,
             severity=severity or self.severity,
             depends_on=depends_on,
-            **place,
+            datacenter=datacenter,
+            node=node,
+            peer=peer,
+            service=service,
         )
 
 
@@ -147,6 +150,12 @@ class Finding(Struct, frozen=True, kw_only=True):
     """Other datacenters whose faults can explain it, such as the primary for a replica."""
     fault: str = ""
     """Findings with the same fault, such as `gateway/dc2`, are symptoms of one failed component."""
+    seen_from: str = ""
+    """The datacenter that has measured it, if it was added to a report that combines several of them."""
+    cut: tuple[str, str] | None = None
+    """The source and the target of the route that it cuts. They are equal if a datacenter fails inside."""
+    is_member: bool = False
+    """True if the server or gateway on `node` is known to fail, and is not merely suspected."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "reason", without_marks(self.reason))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
+from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.faults import Faults, Viewpoint
 from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
 
 RowT = TypeVar("RowT")
@@ -37,41 +39,96 @@ class _Origins:
         return [self._findings[position] for position in sorted(positions, reverse=True)]
 
 
-def root_causes_first(findings: Iterable[Finding]) -> list[RankedFinding]:
+def root_causes_first(
+    findings: Iterable[Finding], viewpoint: Viewpoint | None = None
+) -> list[RankedFinding]:
     """Returns each distinct finding once, with each root cause directly before its consequences.
 
-    A root cause is as urgent as its worst consequence. Equally urgent ones keep their order.
+    The edges of the catalog apply first, and then the rules of `faults`, which may add a finding for a
+    broken link. A root cause is as urgent as its worst consequence. Equally urgent ones keep their order,
+    except that a locked-out machine comes last, because repairing a cut may end the lockout as well.
     """
     distinct = list(dict.fromkeys(findings))
-    present = {finding.cause for finding in distinct}
-    # Absent ancestors must not count, or they would decide which of two twins is the root.
-    ancestry = {cause: ancestors(cause) & present for cause in present}
-    by_cause: dict[Cause, _Origins] = {}
-    by_fault: dict[str, list[Finding]] = {}
-    roots: dict[Finding, Finding] = {}
-    groups: dict[Finding, list[Finding]] = {}
-    # A cause has more ancestors than any of its ancestors, so this order is topological.
-    for finding in sorted(distinct, key=lambda row: (len(ancestry[row.cause]), row.severity.rank)):
-        causes = (cause for cause in by_cause if cause in ancestry[finding.cause])
-        # Of several origins with one cause, the last is chosen, so that the finding follows them all.
-        candidates = (row for cause in causes for row in by_cause[cause].near(finding))
-        origins = (row for row in candidates if _explains(row, finding))
-        symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
-        twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
-        parent = next(chain(origins, twins), None)
-        by_cause.setdefault(finding.cause, _Origins()).add(finding)
-        symptoms.append(finding)
-        roots[finding] = roots[parent] if parent else finding
-        groups.setdefault(roots[finding], []).append(finding)
+    viewpoint = viewpoint or Viewpoint()
+    groups = _group_by_catalog(distinct, viewpoint)
+    _join_faults(groups, distinct, viewpoint)
     urgent_first = sorted(
-        (finding for finding in distinct if finding in groups),
-        key=lambda root: min(finding.severity.rank for finding in groups[root]),
+        (finding for finding in dict.fromkeys((*distinct, *groups)) if finding in groups),
+        key=lambda root: (
+            min(finding.severity.rank for finding in groups[root]),
+            root.cause is health.MACHINE_LOCKED_OUT,
+        ),
     )
     return [
         RankedFinding(finding, None if finding is root else root)
         for root in urgent_first
         for finding in groups[root]
     ]
+
+
+def _group_by_catalog(
+    findings: Sequence[Finding], viewpoint: Viewpoint
+) -> dict[Finding, list[Finding]]:
+    """Returns each root cause with its group, which begins with the root cause itself.
+
+    The catalog relates only the findings of one observer. If dc2 cannot reach dc3, that does not explain
+    what our own probes find in dc3. So a finding with `seen_from` can only join others of the same fault.
+    """
+    own = [finding for finding in findings if not finding.seen_from]
+    present = {finding.cause for finding in own}
+    # Absent ancestors must not count, or they would decide which of two twins is the root.
+    ancestry = {cause: ancestors(cause) & present for cause in present}
+    # A cause has more ancestors than any of its ancestors, so this order is topological.
+    own.sort(key=lambda row: (len(ancestry[row.cause]), row.severity.rank))
+    by_cause: dict[Cause, _Origins] = {}
+    by_fault: dict[str, list[Finding]] = {}
+    roots: dict[Finding, Finding] = {}
+    groups: dict[Finding, list[Finding]] = {}
+    for finding in (*own, *(row for row in findings if row.seen_from)):
+        possible = () if finding.seen_from else ancestry[finding.cause]
+        causes = (cause for cause in by_cause if cause in possible)
+        # Of several origins with one cause, the last is chosen, so that the finding follows them all.
+        candidates = (row for cause in causes for row in by_cause[cause].near(finding))
+        origins = (row for row in candidates if _explains(row, finding))
+        symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
+        twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
+        parents = (row for row in chain(origins, twins) if viewpoint.allows(row, finding))
+        root = next((roots[parent] for parent in parents), finding)
+        roots[finding] = finding if _hides_lockout(root, finding) else root
+        by_cause.setdefault(finding.cause, _Origins()).add(finding)
+        symptoms.append(finding)
+        groups.setdefault(roots[finding], []).append(finding)
+    return groups
+
+
+def _join_faults(
+    groups: dict[Finding, list[Finding]], findings: Sequence[Finding], viewpoint: Viewpoint
+) -> None:
+    """Moves the groups of each fault that another one explains into the group of that explanation."""
+    roots = {finding: root for root, group in groups.items() for finding in group}
+    by_fault: dict[str, list[Finding]] = {}
+    for root in groups:
+        by_fault.setdefault(root.fault, []).append(root)
+    for fault, origin in Faults(findings).explanations(viewpoint):
+        root = roots.get(origin, origin)
+        for effect in by_fault.get(fault, ()):
+            if effect in groups and root.fault != fault and viewpoint.allows(origin, effect):
+                moved = groups.pop(effect)
+                groups.setdefault(root, [root]).extend(moved)
+                roots.update(dict.fromkeys(moved, root))
+
+
+def _hides_lockout(root: Finding, effect: Finding) -> bool:
+    """Returns True if `effect` is a locked-out machine, and only a cut elsewhere would explain it.
+
+    A consequence is shown without its remedy. If a shop's link is cut while its till is locked out, the cut
+    may merely delay the till's check, but the till may also have a fault that outlasts the cut. So only a
+    fault of the same machine, an invalid authority or a wrong clock explains a lockout.
+    """
+    if effect.cause is not health.MACHINE_LOCKED_OUT:
+        return False
+    is_same_machine = root.node and (root.datacenter, root.node) == (effect.datacenter, effect.node)
+    return not (is_same_machine or root.cause in (health.AUTHORITY_INVALID, routes.CLOCK_SKEW))
 
 
 def in_causal_order(rows: Iterable[RowT], finding_of: Callable[[RowT], Finding]) -> list[RowT]:

@@ -26,11 +26,6 @@ ISOLATING_MIN = 6
 """If at least this many links are silent and none works, the fault is taken to be at our end."""
 
 
-def link(*ends: str) -> str:
-    """Returns the fault of the network between two datacenters, which is the same in both directions."""
-    return f"{Component.LINK}/{' and '.join(sorted(ends))}"
-
-
 def cuts_calls(fault: str) -> bool:
     """Returns False for a fault that stops only replication."""
     return not fault.startswith(Component.REPLICATION)

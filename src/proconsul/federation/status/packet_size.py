@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.faults import link_fault
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
-from proconsul.federation.status import blame
 from proconsul.federation.status.failures import Failure
 from proconsul.net import tcp
 from proconsul.rpc.dialer import DialStage
@@ -66,5 +66,5 @@ def mtu_failure(here: str, there: str) -> Failure:
         routes.PATH_MTU,
         f"the network between {here} and {there} passes small packets, but drops large ones: its MTU"
         " is lower than that of the gateways",
-        fault=blame.link(here, there),
+        fault=link_fault(here, there),
     )

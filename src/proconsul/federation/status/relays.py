@@ -13,12 +13,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.faults import link_fault
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX
 from proconsul.domain.federation.remedies import Clause, investigate, look_there, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
-from proconsul.federation.status import blame
 from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.status_report import DatacenterRow
@@ -137,7 +137,7 @@ class RelayDiagnosis:
         fault = f"{Component.GATEWAY}/{target}"
         if group.is_outbound_only:
             relay = self.routes[source]
-            fault = blame.link(source, target) if route.used else fault
+            fault = link_fault(source, target) if route.used else fault
             return relay.tunnel_obstacle or replace(group.no_tunnel(relay.gateways), fault=fault)
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
@@ -145,7 +145,7 @@ class RelayDiagnosis:
         suspects: tuple[SuspectedFault, ...] = _NO_ANSWER
         if route.used:
             suspects = (SuspectedFault.FIREWALL,)
-            fault = blame.link(source, target)
+            fault = link_fault(source, target)
             reason = f"the link from {source} to {target} is broken: {reason}"
             repair = investigate(
                 "repair the network between {source} and {target}", source=source, target=target

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis import ordering
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import health, peering, replication, routes, storage
+from proconsul.domain.diagnosis.faults import Viewpoint
 from proconsul.domain.diagnosis.findings import Finding, Severity
 from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 
@@ -49,6 +50,27 @@ def test_symptoms_of_one_fault_have_one_root_unless_they_name_different_machines
         (again, first),
         (other, None),
     ]
+
+
+@pytest.mark.parametrize(("node", "follows"), [("s2", True), ("g1", False)])
+def test_a_dead_server_explains_only_the_gateway_on_its_machine(node: str, follows: bool) -> None:
+    server = replace(DEAD_SERVER, fault="servers/dc1")
+    gateway = replace(routes.GATEWAY_AGENT_DOWN.found(node=node), fault="gateway/dc1")
+    roots = dict(root_causes_first([gateway, server]))
+    assert roots == {server: None, gateway: server if follows else None}
+
+
+def test_a_cut_does_not_hide_a_locked_out_machine() -> None:
+    lockout = health.MACHINE_LOCKED_OUT.found(datacenter="dc2", node="c2", depends_on=("dc1",))
+    assert root_causes_first([CUT, lockout]) == [(CUT, None), (lockout, None)]
+
+
+@pytest.mark.parametrize(("home", "follows"), [("dc3", False), ("dc1", True)])
+def test_the_fault_of_a_branch_explains_another_site_only_in_its_own_report(
+    home: str, follows: bool
+) -> None:
+    roots = dict(root_causes_first([CUT, STALE_REPLICA], Viewpoint(home, "dc3", branches=["dc1"])))
+    assert roots[STALE_REPLICA] == (CUT if follows else None)
 
 
 def test_random_findings_are_all_kept_and_each_comes_after_its_root() -> None:

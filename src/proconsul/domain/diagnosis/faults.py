@@ -1,0 +1,133 @@
+"""The rules by which one failed component explains another. Only `ordering` applies them.
+
+The catalog relates causes. These rules relate faults, such as `gateway/dc2`, and need all findings together:
+
+    the findings show                                           the root cause is
+    a server and a gateway that fail on one machine             the server
+    a gateway that routes nothing, and servers that fail        a server known to be dead, or the gateway
+    a timeout of dc2, and a cut to it or a known fault there    the cut or that fault
+    replication that fails in dc2, and a cut to the primary     the cut
+    dc2 and dc3 blame each other, and a member of dc3 fails     that member
+    dc2 and dc3 blame each other, and no member fails           the link between them
+
+Only the source of a link can measure it. The rules about cuts therefore apply only to reports that combine
+the probes of several datacenters, and set `Finding.cut`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.causes import replication, routes
+from proconsul.domain.diagnosis.findings import Component, Finding
+
+VIEW = "view"
+"""The kind of fault of a datacenter that answers, but does not give us its report."""
+
+
+class Viewpoint(NamedTuple):
+    """The datacenter that makes a report, and its federation. A report about one site needs none."""
+
+    home: str = ""
+    primary: str = ""
+    branches: Collection[str] = ()
+
+    def allows(self, origin: Finding, effect: Finding) -> bool:
+        """Returns False if the fault of a branch would hide that of another datacenter.
+
+        A branch is not trusted, and can choose its errors. If the gateway of shop1 could explain a timeout
+        of dc2, then shop1 could remove the remedy for dc2 from the hub's report.
+        """
+        place = _place(origin)
+        return place not in self.branches or place == self.home or _place(effect) in (place, "")
+
+
+def link_fault(*ends: str) -> str:
+    """Returns the fault of the network between two datacenters, which is the same in both directions."""
+    return f"{Component.LINK}/{' and '.join(sorted(ends))}"
+
+
+class Faults:
+    """The findings of a report, by their fault."""
+
+    def __init__(self, findings: Sequence[Finding]) -> None:
+        self._findings = findings
+        self._cuts = {finding.cut: finding for finding in findings if finding.cut}
+        self._by_fault: dict[str, list[Finding]] = {}
+        for finding in findings:
+            if finding.fault:
+                self._by_fault.setdefault(finding.fault, []).append(finding)
+
+    def explanations(self, viewpoint: Viewpoint) -> Iterator[tuple[str, Finding]]:
+        """Yields pairs of a fault and a finding that explains it. The first explanation of a fault counts.
+
+        The finding of a broken link is new, because neither end has observed it. All others were given.
+        """
+        outgoing: dict[str, list[Finding]] = {}
+        for source, target in sorted(self._cuts):
+            outgoing.setdefault(source, []).append(self._cuts[source, target])
+        for name in sorted({fault.partition("/")[2] for fault in self._by_fault} - {""}):
+            yield from self._of_gateway_and_servers(name)
+            yield from self._of_timeout(name, viewpoint.home, outgoing.get(name, ()))
+            if cut := self._cuts.get((name, viewpoint.primary)) or self._cuts.get((name, name)):
+                yield f"{Component.REPLICATION}/{name}", cut
+        yield from self._of_mutual_blame()
+        for finding in self._findings:  # A health check has no fault, but may explain one.
+            if not finding.fault and finding.cause in replication.FAILS.follows_from:
+                yield f"{Component.REPLICATION}/{finding.datacenter}", finding
+
+    def _of_gateway_and_servers(self, name: str) -> Iterator[tuple[str, Finding]]:
+        """The server explains the gateway only if no gateway fails on another machine."""
+        gateways = self._by_fault.get(f"{Component.GATEWAY}/{name}")
+        servers = self._by_fault.get(f"{Component.SERVERS}/{name}")
+        if not (gateways and servers):
+            return
+        dead = [row for row in servers if row.is_member or row.cause in _DEAD_SERVER]
+        machines = {row.node for row in _members(gateways) or gateways} - {""}
+        if machines and machines <= {row.node for row in dead}:
+            yield gateways[0].fault, next(row for row in dead if row.node in machines)
+        elif any(row.cause is routes.GATEWAY_ROUTES_NOTHING for row in gateways):
+            yield (gateways[0].fault, dead[0]) if dead else (servers[0].fault, gateways[0])
+
+    def _of_timeout(
+        self, name: str, home: str, outgoing: Sequence[Finding]
+    ) -> Iterator[tuple[str, Finding]]:
+        """A timeout names no component, so any more precise fault of that datacenter explains it."""
+        timeout = f"{Component.DATACENTER}/{name}"
+        keys = self._by_fault.get(f"{Component.GOSSIP_KEY}/", [None])[0]
+        if cut := self._cuts.get((home, name)) or keys:
+            yield from ((timeout, cut), (f"{VIEW}/{name}", cut))
+        for part in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE):
+            if known := self._by_fault.get(f"{part}/{name}"):
+                yield timeout, known[0]
+        yield from ((timeout, cut) for cut in outgoing)
+
+    def _of_mutual_blame(self) -> Iterator[tuple[str, Finding]]:
+        """If two datacenters blame each other, the one with a failed member is at fault, or the network."""
+        links: dict[str, Finding] = {}
+        for (source, target), cut in self._cuts.items():
+            back = self._cuts.get((target, source))
+            if back is None or source == target or (_place(cut), _place(back)) != (target, source):
+                continue
+            if _members(self._by_fault[cut.fault]):
+                continue
+            if _members(self._by_fault[back.fault]):
+                yield cut.fault, back
+            else:
+                fault = link_fault(source, target)
+                yield cut.fault, links.setdefault(fault, replace(cut, fault=fault))
+
+
+_DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
+
+
+def _members(findings: Sequence[Finding]) -> list[Finding]:
+    return [finding for finding in findings if finding.is_member]
+
+
+def _place(finding: Finding) -> str:
+    """Returns the datacenter with the failed component, which may not be the one that was probed."""
+    return finding.fault.partition("/")[2] if finding.fault else finding.datacenter
