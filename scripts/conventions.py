@@ -37,6 +37,31 @@ _LINUX_ONLY = re.compile(
     r"|socket\.(TCP_(?!NODELAY)|SO_PEERCRED|SO_MARK|AF_NETLINK)"
 )
 
+VIEWS = tuple(
+    PACKAGE + folder for folder in ("cli/", "interfaces/", "host/status/", "diagnostics/overview/")
+)
+"""The folders that select and format findings."""
+VERDICTS_IN_VIEWS = {
+    PACKAGE + path: count
+    for path, count in {
+        "cli/federation/history.py": 2,
+        "cli/federation/impact.py": 1,
+        "cli/federation/matrix.py": 1,
+        "cli/mesh/why.py": 1,
+        "cli/snapshot/schedule.py": 2,
+        "diagnostics/overview/advice.py": 4,
+        "diagnostics/overview/causes.py": 7,
+        "diagnostics/overview/client.py": 1,
+        "diagnostics/overview/matrix_rows.py": 2,
+        "host/status/diagnosis.py": 2,
+        "host/status/links.py": 1,
+        "host/status/site_services.py": 2,
+        "host/status/upstreams.py": 3,
+        "interfaces/http/diagnostics/inventory.py": 1,
+    }.items()
+}
+"""How many verdicts each of these views still reaches itself. Lower a number, but never raise or add one."""
+
 STANDARD_TERMS = {
     "credible": "authorized",
     "vouch": "verify",
@@ -46,6 +71,7 @@ STANDARD_TERMS = {
     "vetting": "ACL filtering",
 }
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
+_CAUSE = re.compile(r"(^|\.)cause(\.code|\.id|\))?$")
 _FAILURE_NAME = re.compile(
     r"^(check|validate|verify|excess)(_|$)"
     r"|(^|_)(why_\w+|(refusal|objection|complaint|obstacle|problem|fault|mismatch)(_of)?)$"
@@ -80,6 +106,8 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
             yield from _linux_calls(path, text)
         if path.startswith(API_USERS):
             yield from _url_literals(path, text)
+        if path.startswith(VIEWS):
+            yield from _verdicts(path, module)
 
 
 def _is_generated(text: str) -> bool:
@@ -166,6 +194,47 @@ def _url_literals(path: str, text: str) -> Iterator[Violation]:
     for number, line in enumerate(text.splitlines(), start=1):
         if "/v1/" in line:
             yield Violation(path, number, "call a method of proconsul.client instead of a path")
+
+
+def _verdicts(path: str, module: ast.Module) -> Iterator[Violation]:
+    """Yields the places where a view assigns a severity, or compares a cause with a constant.
+
+    If a view decides how bad a finding is, the other views disagree with it. So `severity=Severity.WARNING`
+    and `row.cause is DISK_LOW` belong in a detector or in the ranking. A view may pass a severity on, as in
+    `severity=row.severity`, and compare two findings, as in `row.cause == root.cause`.
+    """
+    lines = sorted(
+        node.lineno
+        for node in ast.walk(module)
+        if (isinstance(node, ast.Compare) and _compares_cause(node))
+        or (isinstance(node, ast.keyword | ast.Assign) and _assigns_severity(node))
+    )
+    allowed = VERDICTS_IN_VIEWS.get(path, 0)
+    if len(lines) < allowed:
+        yield Violation(path, 1, f"lower its number in VERDICTS_IN_VIEWS to {len(lines)}")
+    elif len(lines) > allowed:
+        message = f"a view decides nothing: move this to a detector ({allowed} are allowed here)"
+        yield from (Violation(path, line, message) for line in lines)
+
+
+def _compares_cause(comparison: ast.Compare) -> bool:
+    operands = [comparison.left, *comparison.comparators]
+    causes = [each for each in operands if _CAUSE.search(ast.unparse(each))]
+    return bool(causes) and any(_is_constant(each) for each in operands if each not in causes)
+
+
+def _is_constant(expression: ast.expr) -> bool:
+    """Returns True if the expression has a name in capitals, or a string that is not empty."""
+    return any(
+        (isinstance(node, ast.Constant) and isinstance(node.value, str) and node.value != "")
+        or getattr(node, "id", getattr(node, "attr", "")).isupper()
+        for node in ast.walk(expression)
+    )
+
+
+def _assigns_severity(node: ast.keyword | ast.Assign) -> bool:
+    name = node.arg if isinstance(node, ast.keyword) else ast.unparse(node.targets[0])
+    return str(name).rpartition(".")[2] == "severity" and _is_constant(node.value)
 
 
 def _linux_calls(path: str, text: str) -> Iterator[Violation]:

@@ -26,6 +26,10 @@ def messages(*texts: str, folder: str = "src/proconsul/cli") -> list[str]:
         ("def is_credible(): ...", '"authorized"'),
         ("os.fdatasync(descriptor)", "assumes Linux"),
         ('open(f"/proc/{pid}/stat")', "assumes Linux"),
+        ("replace(row, severity=Severity.WARNING)", "a view decides nothing"),
+        ("severity = Severity.CRITICAL if is_full else None", "a view decides nothing"),
+        ("finding.cause is storage.DISK_LOW", "a view decides nothing"),
+        ("row.cause in ('denied', 'offline')", "a view decides nothing"),
         ("PATIENCE_S = 3", '"timeout"'),
         ("client.get(f'/v1/kv/{key}')", "proconsul.client"),
     ],
@@ -38,6 +42,8 @@ def test_a_violation_is_reported_with_its_remedy(text: str, advice: str) -> None
 @pytest.mark.parametrize(
     "text",
     [
+        "replace(row, severity=finding.severity)",
+        "row.cause == root.cause",
         "a, b = b, a",
         "batch, self._pending = self._pending, []",
         "host, port = address",
