@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report
@@ -52,22 +52,44 @@ def show(parsed: Parsed) -> int:
 
 
 def _lines(report: h.HistoryReport) -> Iterator[str]:
-    """Sites with the same lines share them, as after a restart of the hub."""
+    """Sites with the same lines share them, as after a restart of the hub.
+
+    Every new site begins with an unknown time of its own length, so several of those share one paragraph.
+    """
     yield f"From {_moment(report.since)} to {_moment(report.until)} (UTC):"
     groups: dict[tuple[str, ...], list[str]] = {}
+    late = {site.name: site.unknown[0].until for site in report.sites if _begins_late(site, report)}
+    if len(late) == 1:
+        late = {}
     for site in report.sites:
-        groups.setdefault(tuple(line for _, line in sorted(_rows(site))), []).append(site.name)
+        gaps = site.unknown[1:] if site.name in late else site.unknown
+        lines = tuple(line for _, line in sorted(_rows(site, gaps)))
+        groups.setdefault(lines, []).append(site.name)
+    if late:
+        first, last = _moment(min(late.values())), _moment(max(late.values()))
+        end = first if first == last else f"a time between {first} and {last}"
+        yield from ("", f"Unknown at first: nobody observed {_listed([*late])} until {end}.")
     quiet = groups.pop((), [])
     for lines, names in groups.items():
         yield from ("", f"{_listed(names)}:", *lines)
     if quiet:
-        yield from ("", f"Observed all the time, with nothing to show: {_listed(quiet)}.")
+        time = "all the time" if late.keys().isdisjoint(quiet) else "for the rest of the time"
+        yield from ("", f"Observed {time}, with nothing to show: {_listed(quiet)}.")
     if report.datacenter != report.primary_datacenter:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
 
 
-def _rows(site: h.SiteEntries) -> Iterator[tuple[str, str]]:
-    for gap in site.unknown:
+def _begins_late(site: h.SiteEntries, report: h.HistoryReport) -> bool:
+    """Returns True if the site was first observed during the report's time, and no fault says why."""
+    if not site.unknown:
+        return False
+    gap = site.unknown[0]
+    is_explained = any(row.severity.is_fault and row.began < gap.until for row in site.entries)
+    return gap.began == report.since and gap.until < report.until and not is_explained
+
+
+def _rows(site: h.SiteEntries, gaps: Sequence[h.UnknownPeriod]) -> Iterator[tuple[str, str]]:
+    for gap in gaps:
         yield _row(gap.began, _length(gap), "unknown: nobody observed the site")
     states: dict[tuple[str, str], str] = {}
     for entry in site.entries:

@@ -15,6 +15,7 @@ from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.diagnosis.site_report import MAY_NAME_SERVICES
 from proconsul.domain.errors import NoPathToDatacenterError
@@ -27,6 +28,9 @@ FRESH_S = 45
 """A history that was extended so recently describes the present. An idle site is heard every 20 s."""
 FUTURE_S = 60
 """Later times were recorded by a wrong clock, and are not shown."""
+JOIN_S = 60
+"""A new site may need so long for its first connection."""
+_UNCONNECTED = *routes.SILENCES, routes.SITE_SILENT.code
 
 
 async def read_history(
@@ -51,7 +55,7 @@ async def read_history(
     period = min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
     sites = []
     for name in [request.site] if request.site else sorted(names):
-        history = store.read(name)
+        history = without_joining(store.read(name))
         of_site = await _site_authorizer(parts, request.token, authorizer, history)
         episodes = [*_joined(history), *_promotions(parts, name)]
         if not (of_site and of_site.reads_all("service")):
@@ -62,6 +66,29 @@ async def read_history(
     primary = context.config.identity.primary_datacenter
     since, until = map(_time, period)
     return h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
+
+
+def without_joining(history: h.SiteHistory) -> h.SiteHistory:
+    """Returns the history from the moment at which a new site was first connected.
+
+    The hub lists a site some seconds before its gateway has a tunnel, which is no outage. That time becomes
+    unknown, even if the site's own account covers it, so that it never looks healthy. A join that takes
+    longer than `JOIN_S`, or has not ended yet, stays a finding.
+    """
+    if history.complete_from_s or len(history.observed) >= h.PERIODS_MAX:  # The beginning is lost.
+        return history
+    beginnings = [row.began_s for row in history.episodes[:1]]
+    beginnings += (began_s for began_s, _ in history.observed[:1])
+    deadline_s = min(beginnings, default=0) + JOIN_S
+    joining = [
+        row
+        for row in history.episodes
+        if row.cause in _UNCONNECTED and not row.is_open and row.until_s <= deadline_s
+    ]
+    if not joining:
+        return history
+    episodes = tuple(row for row in history.episodes if row not in joining)
+    return replace(history, episodes=episodes, complete_from_s=max(row.until_s for row in joining))
 
 
 def _recorded_until(current: h.SiteHistory | None, now_s: int) -> int:

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history import store as store_module
-from proconsul.diagnostics.sites.history.reading import entries_of, visible
+from proconsul.diagnostics.sites.history.reading import entries_of, visible, without_joining
 from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.own_site import received
@@ -41,6 +41,31 @@ def test_thirty_days_with_ten_outages_and_ten_other_findings_each_are_kept_whole
     others = (replace(SILENT, began_s=at, until_s=at + 60) for at in times)
     history = shop(*(down("till", at, at + 60) for at in times), *others)
     assert h.trim(history) == history
+
+
+def no_tunnel(began_s: int, until_s: int) -> h.Episode:
+    return replace(SILENT, cause="no-tunnel", began_s=began_s, until_s=until_s)
+
+
+def test_the_moment_of_joining_is_unknown_even_if_the_account_covers_it() -> None:
+    outage = no_tunnel(300, 310)
+    history = without_joining(shop(no_tunnel(5, 15), outage))
+    assert history.episodes == (outage,)
+    assert h.known_periods(history) == [(15, 10**7)]
+
+
+@pytest.mark.parametrize(
+    "history",
+    [
+        shop(no_tunnel(5, 65)),
+        shop(replace(no_tunnel(5, 15), is_open=True)),
+        shop(replace(down("till", 5, 15), is_open=False)),
+        replace(shop(no_tunnel(5, 15)), complete_from_s=1),
+    ],
+    ids=["slow", "unfinished", "another cause", "evicted beginning"],
+)
+def test_other_findings_at_the_beginning_of_a_history_stay(history: h.SiteHistory) -> None:
+    assert without_joining(history) == history
 
 
 def test_a_flapping_service_evicts_only_its_own_entries_and_never_looks_healthy() -> None:
