@@ -50,6 +50,20 @@ def test_a_refused_replacement_is_the_cause_of_its_silent_shop(federation: Feder
 
 
 @starts_from(hub_with_two_shops)
+def test_no_shop_is_blamed_or_given_up_while_the_gateway_of_the_hub_is_down(
+    federation: Federation,
+) -> None:
+    hub = federation["s1"]
+    hub.stop("gateway")
+    federation.sleep(SETTLE_S)
+    assert hub.status().output.count(" 1 unknown ") == 2
+    for site in ("dc2", "dc3"):
+        output = hub.try_run(f"federation status {site}").output
+        assert "systemctl restart proconsul-gateway" in output
+        assert "federation remove" not in output
+
+
+@starts_from(hub_with_two_shops)
 def test_a_box_in_the_post_lacks_no_keys(federation: Federation) -> None:
     hub = federation["s1"]
     federation.invite("dc4", "-branch")

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from proconsul.cli.command import connect
 from proconsul.client import ApiError, models
 from proconsul.config.goflags import Parsed
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
@@ -17,7 +18,7 @@ FAULTS_MAX = 4
 """For how many faults a command asks. Each request reads all catalogs."""
 
 
-def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
+def affected(parsed: Parsed, fault: str, links: Sequence[str]) -> list[str]:
     """Asks the agent what depends on the links (`from/to`). Returns indented lines, also for an error."""
     if not links:
         return []
@@ -28,7 +29,10 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
         body = error.body if isinstance(error, ApiError) else ""
         reason = body.removeprefix("Bad request: ") or str(error)
         return [f"  affected services: not known ({printable(reason)})"]
-    return [f"  {printable(line)}" for line in _lines(report)]
+    lines = [*_lines(report)]
+    if fault.partition("/")[0] == Component.SERVERS:
+        lines.append("calls may still work, because proxies keep running without their servers")
+    return [f"  {printable(line)}" for line in lines]
 
 
 def _lines(report: models.Impact) -> Iterator[str]:

@@ -191,5 +191,5 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         if cause.symptoms:
             lines.append(f"  noticed at: {some_names(cause.symptoms)}".replace("→", "to"))
         lines.append(f"  what to do: {problem.advice or 'Ask again.'}")
-        lines += affected(parsed, cause.links) if position < FAULTS_MAX else ()
+        lines += affected(parsed, cause.id, cause.links) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))

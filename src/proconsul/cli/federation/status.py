@@ -20,7 +20,8 @@ from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.reports import decode_report, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
+from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Cause, Component, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.reports import Probe
@@ -99,7 +100,7 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
     for fault, cut in list(links.items())[:FAULTS_MAX]:
         part = fault.strip("/").replace("/", " of ")
         routes = some_names(cut).replace("/", " to ")
-        out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, cut)]))
+        out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, fault, cut)]))
 
 
 def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str]:
@@ -256,8 +257,6 @@ def _replication(status: ReplicationRow) -> str:
 
 
 def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
-    alive = row.alive_servers
-    failed = row.failed_servers
     role = "own" if row.local else "primary" if row.primary else "branch" if row.branch else ""
     roles = ", ".join(filter(None, (role, "outbound-only" if is_outbound_only else "")))
     name = f"{row.datacenter} ({roles})" if roles else row.datacenter
@@ -268,12 +267,24 @@ def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
         "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
         _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
         row.leader or _DASH,
-        f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
+        _servers(row),
         _gateways(row.gateways),
         row.hop
         or ", ".join(failure.part for failure in (*row.problems, *row.findings[:1]))
         or _DASH,
     ]
+
+
+def _servers(row: DatacenterRow) -> str:
+    """Corrects the counts of gossip, which lags, and also takes a server behind a broken route for failed."""
+    returned = sum(server.reachable and server.status == "failed" for server in row.servers)
+    alive = row.alive_servers + returned
+    failed = row.failed_servers - returned
+    if not failed:
+        return f"{alive} alive"
+    if not row.reachable and row.fault.partition("/")[0] in (Component.GATEWAY, Component.LINK):
+        return f"{alive + failed} unknown"
+    return f"{alive} alive, {failed} failed"
 
 
 def _gateways(gateways: Sequence[GatewayRow]) -> str:
@@ -283,7 +294,13 @@ def _gateways(gateways: Sequence[GatewayRow]) -> str:
     gateways = [gateway for gateway in gateways if gateway.source == gateways[0].source]
     if not any(gateway.used for gateway in gateways):
         return f"0 of {len(gateways)} used"
-    return f"{sum(gateway.reachable for gateway in gateways)} of {len(gateways)} work"
+    working = sum(gateway.reachable or _lacks_servers(gateway) for gateway in gateways)
+    return f"{working} of {len(gateways)} work"
+
+
+def _lacks_servers(gateway: GatewayRow) -> bool:
+    """Returns True if the probe has passed the gateways, and has failed only at the servers behind them."""
+    return gateway.cause == routes.REMOTE_SERVERS_UNREACHABLE.code
 
 
 def _has_failed_member(row: DatacenterRow) -> bool:
@@ -317,6 +334,8 @@ def _members(row: DatacenterRow) -> Iterator[str]:
 
 
 def _gateway_state(gateway: GatewayRow) -> str:
+    if _lacks_servers(gateway):
+        return "leads to no server"
     if not gateway.reachable:
         return f"{gateway.hop} failed"
     return "works" if gateway.used else "answers, but is not used"

@@ -164,7 +164,10 @@ class DatacenterStatus:
             probe_release(server, self._name, reached, self._prober.deadline),
         )
         are_current = bool(members) and all(member.serves_reports for member in members)
-        row = with_findings(row, server.beliefs(), results, expects_leader=are_current)
+        is_cut_off = home._local_failure(home) is not None
+        row = with_findings(
+            row, server.beliefs(), results, expects_leader=are_current, are_we_cut_off=is_cut_off
+        )
         if outdated:
             row = replace(row, findings=(*row.findings, Probe.of_health(outdated)))
         return row

@@ -136,6 +136,28 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
     assert text.count("certificate is not valid") == 1, "said once"
 
 
+def test_a_gateway_works_although_the_servers_behind_it_are_stopped(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    (row,) = REPORT["Datacenters"]
+    gateway = {**row["Gateways"][1], "Hop": "SNI", "Cause": "remote-servers-unreachable"}
+    with agent({**REPORT, "Datacenters": [{**row, "Gateways": [gateway]}]}) as address:
+        assert status(address) == 1
+    text = capsys.readouterr().out
+    assert " 1 of 1 work " in text
+    assert "gateway 10.2.0.2:8443  configured  leads to no server" in text
+
+
+def test_a_server_that_responds_is_alive_before_gossip_knows_it(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    (row,) = REPORT["Datacenters"]
+    server = {"Node": "s2", "Status": "failed", "Reachable": True}
+    with agent({**REPORT, "Datacenters": [{**row, "Servers": [server]}]}) as address:
+        status(address)
+    assert " 2 alive  " in capsys.readouterr().out
+
+
 def test_json_is_the_report_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
     healthy = {**REPORT, "Healthy": True, "Replication": None, "Datacenters": []}
     with agent(healthy) as address:

@@ -89,8 +89,12 @@ def with_findings(
     results: Sequence[Inspection | Refusal],
     *,
     expects_leader: bool,
+    are_we_cut_off: bool,
 ) -> DatacenterRow:
-    """`expects_leader` is True if all servers of the datacenter can be inspected."""
+    """`expects_leader` is True if all servers of the datacenter can be inspected.
+
+    `are_we_cut_off` is True if our own gateways fail. Its silence is then no reason to remove a datacenter.
+    """
     inspections = [result for result in results if isinstance(result, Inspection)]
     errors = [result.reason for result in results if isinstance(result, Refusal)]
     if expects_leader and not (
@@ -103,7 +107,7 @@ def with_findings(
             Probe.of_health(health.UNCHECKED.found(error, datacenter=row.datacenter))
             for error in errors
         )
-    elif not (inspections or row.local or row.primary or row.alive_servers):
+    elif not (inspections or row.local or row.primary or row.alive_servers or are_we_cut_off):
         steps = row.steps + provided(GONE, run("", "federation", "remove", row.datacenter))
         row = row.with_steps(steps)
     moved = next((found for found in findings if found.cause == health.GATEWAYS_DIFFER.code), None)
