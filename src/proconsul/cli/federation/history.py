@@ -66,7 +66,8 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
         lines = tuple(line for _, line in sorted(_rows(site, gaps)))
         groups.setdefault(lines, []).append(site.name)
     if late:
-        first, last = _moment(min(late.values())), _moment(max(late.values()))
+        first = _moment(min(late.values()))
+        last = _moment(max(late.values()))
         end = first if first == last else f"a time between {first} and {last}"
         yield from ("", f"Unknown at first: nobody observed {_listed([*late])} until {end}.")
     quiet = groups.pop((), [])
