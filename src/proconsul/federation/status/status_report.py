@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.diagnosis.site_report import FindingsReport
@@ -81,6 +82,11 @@ class GatewayRow(GatewayProbe, frozen=True):
     """How the last connection for calls ended: ok, failed or none."""
     used: bool = True
     """False if no gateway is healthy and registered. The rows are then the last registered ones."""
+
+    @property
+    def lacks_servers(self) -> bool:
+        """True if the probe has passed the gateways, and has failed only at the servers behind them."""
+        return self.cause == routes.REMOTE_SERVERS_UNREACHABLE.code
 
 
 class UnusableGateway(ReportRecord, frozen=True):
