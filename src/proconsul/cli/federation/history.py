@@ -11,6 +11,7 @@ from proconsul.domain.diagnosis import history as h
 from proconsul.util.clock import parse_rfc3339
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.goduration import format_duration
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 NAMES_MAX = 5
@@ -69,13 +70,16 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
         first = _moment(min(late.values()))
         last = _moment(max(late.values()))
         end = first if first == last else f"a time between {first} and {last}"
-        yield from ("", f"Unknown at first: nobody observed {_listed([*late])} until {end}.")
+        yield from (
+            "",
+            f"Unknown at first: nobody observed {some_names([*late], NAMES_MAX)} until {end}.",
+        )
     quiet = groups.pop((), [])
     for lines, names in groups.items():
-        yield from ("", f"{_listed(names)}:", *lines)
+        yield from ("", f"{some_names(names, NAMES_MAX)}:", *lines)
     if quiet:
         time = "all the time" if late.keys().isdisjoint(quiet) else "for the rest of the time"
-        yield from ("", f"Observed {time}, with nothing to show: {_listed(quiet)}.")
+        yield from ("", f"Observed {time}, with nothing to show: {some_names(quiet, NAMES_MAX)}.")
     if report.datacenter != report.primary_datacenter:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
 
@@ -118,8 +122,3 @@ def _length(period: h.HistoryEntry | h.UnknownPeriod) -> str:
 
 def _moment(time: str) -> str:
     return time.replace("T", " ").removesuffix("Z")
-
-
-def _listed(names: list[str]) -> str:
-    rest = len(names) - NAMES_MAX
-    return ", ".join(names[:NAMES_MAX]) + (f" and {rest} more" if rest > 0 else "")
