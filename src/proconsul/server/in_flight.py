@@ -5,13 +5,18 @@ already in the log could change such a row in between, so that the caller overwr
 else. The leader therefore waits until no write to the same rows is in flight, then authorizes and proposes
 without suspending. The log keeps the order of proposals: nothing comes between the authorization and the
 change. This needs no field in the commands, which stay as Consul's servers know them.
+
+The same wait protects a check that a row exists. Consul has one command for creating and for updating a
+token, policy, role or binding rule. If the log already had the deletion of a token, the update would create
+that token again, and both operators would get a success.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
+from itertools import chain
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -164,7 +169,33 @@ def rows_of(
     if type_ is MessageType.PEERING_TERMINATE:
         peering = store.peerings.with_id(request.id).value
         return rows_of_peer(peering.name) if peering else _NO_ROWS
-    return _NO_ROWS
+    return frozenset(("acl", uuid_key(row_id)) for row_id in _acl_ids(type_, request))
+
+
+def _acl_ids(type_: MessageType, request: Any) -> Iterable[str]:
+    """Returns the IDs that an ACL command writes or deletes. No accessor may be the secret of a token."""
+    match type_:
+        case MessageType.ACL_TOKEN_SET:
+            pairs = ((token.accessor_id, token.secret_id) for token in request.tokens or ())
+            return chain.from_iterable(pairs)
+        case MessageType.ACL_TOKEN_DELETE:
+            return request.token_ids or ()
+        case MessageType.ACL:
+            return (request.acl.id,)
+        case MessageType.ACL_POLICY_SET:
+            return (policy.id for policy in request.policies or ())
+        case MessageType.ACL_POLICY_DELETE:
+            return request.policy_ids or ()
+        case MessageType.ACL_ROLE_SET:
+            return (role.id for role in request.roles or ())
+        case MessageType.ACL_ROLE_DELETE:
+            return request.role_ids or ()
+        case MessageType.ACL_BINDING_RULE_SET:
+            return (rule.id for rule in request.binding_rules or ())
+        case MessageType.ACL_BINDING_RULE_DELETE:
+            return request.binding_rule_ids or ()
+        case _:
+            return ()
 
 
 def rows_of_peer(peer: str) -> frozenset[Hashable]:

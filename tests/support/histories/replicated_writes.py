@@ -85,6 +85,7 @@ class ReplicatedWrites:
         federation = self._ledger.federation
         changes = [writer.apply_directory, writer.entry, writer.intention, writer.swap_names]
         changes += [writer.policy, writer.role, writer.token, writer.token, writer.recreate_token]
+        changes += [writer.race_for_token]
         end = federation.now + WRITING_S
         while federation.now < end and context.config.identity.is_primary:
             for change in rng.choices(changes, k=rng.choice((1, 1, 3, 10))):
@@ -265,3 +266,8 @@ class _Writer:
         accessor = self._rng.choice(ACCESSORS)
         await self.call(methods.ACL_TOKEN_DELETE, token_id=accessor)
         await self.token(accessor)
+
+    async def race_for_token(self) -> None:
+        """Two operators create, update or delete the same token at the same moment."""
+        accessor = self._rng.choice(ACCESSORS)
+        await asyncio.gather(self.token(accessor), self.token(accessor))

@@ -84,6 +84,8 @@ class BindingRules:
         if rule.bind_type == bindings.POLICY:
             await store_if_linked(self._system, [t.ACLLink(name=rule.bind_name)])
         command = r.ACLBindingRuleBatchSetRequest([rule])
+        await self._context.settled(MessageType.ACL_BINDING_RULE_SET, command)
+        self._identified(request.binding_rule)  # It may have been deleted meanwhile.
         await self._context.apply(MessageType.ACL_BINDING_RULE_SET, command)
         return self._find(rule.id) or rule
 

@@ -104,6 +104,8 @@ class Policies:
         )
         policy = policy.hashed()
         command = r.ACLPolicyBatchSetRequest([policy])
+        await self._context.settled(MessageType.ACL_POLICY_SET, command)
+        identified(self._rows, POLICIES, request.policy)  # It may have been deleted meanwhile.
         await self._system.write(MessageType.ACL_POLICY_SET, command, "policy", policy.id)
         return self._rows.by_id(POLICIES, policy.id).value or policy
 

@@ -94,6 +94,8 @@ class RoleEndpoints:
             templated_policies=templated_policies(role.templated_policies),
         ).hashed()
         command = r.ACLRoleBatchSetRequest([role])
+        await self._context.settled(MessageType.ACL_ROLE_SET, command)
+        identified(self._rows, ROLES, request.role)  # It may have been deleted meanwhile.
         await self._system.write(MessageType.ACL_ROLE_SET, command, "role", role.id)
         return self._rows.by_id(ROLES, role.id).value or role
 

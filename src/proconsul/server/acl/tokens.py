@@ -233,6 +233,13 @@ class Tokens:
         is_new = create or not token.accessor_id
         token = self._checked(self._created(token) if is_new else self._updated(token))
         await machine_tokens.before_write(self._context, token, original)
+        await self._context.settled(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
+        # Meanwhile, another write may have taken its IDs, or deleted it.
+        if is_new:
+            token_id(self._rows, token.accessor_id, "AccessorID")
+            token_id(self._rows, token.secret_id, "SecretID")
+        else:
+            self._updated(token)
         return await self._store(token)
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
