@@ -45,7 +45,9 @@ class MemoryTransport:
 
     async def start(self, on_packet: OnPacket, on_stream: OnStream) -> None:
         if self._address in self._network.transports:
-            raise GossipBindError(f"cannot bind gossip to {self._address}: address already in use")
+            raise GossipBindError(
+                f"cannot bind gossip to {self._address}: address already in use", self._address
+            )
         self._on_packet = on_packet
         self._on_stream = on_stream
         self._network.transports[self._address] = self

@@ -191,7 +191,7 @@ class Agent:
             self.metrics, settings=self.settings.telemetry.certificate
         )
         self.certificates.uses += core.certificates()
-        self._self_checker = SelfChecker(
+        self.self_checker = SelfChecker(
             identity=identity,
             core=core,
             tokens=self.tokens,
@@ -326,7 +326,7 @@ class Agent:
             self._certificate_reporter.handle_query(event)
             self.traffic.handle_query(event)
             if self.settings.agent_ca.enabled:
-                self._self_checker.handle_query(event)
+                self.self_checker.handle_query(event)
         if not isinstance(event, MemberEvent):
             return
         joined = event.kind is MemberEventKind.JOIN

@@ -58,6 +58,8 @@ class SelfChecker:
         self._scope = scope
         self._shared = SingleFlight.of_task("self-check", self._check, scope.spawn, PAUSE_S)
         self._waiting = 0
+        self.config_fault: Callable[[], str] = str
+        """Returns why the agent runs with the copy of the operator's files, or ""."""
 
     def handle_query(self, query: QueryEvent) -> None:
         """Responds in a task, if the query asks for a check."""
@@ -82,7 +84,10 @@ class SelfChecker:
         validity = facts_of(self._core.tls.certificate_pem).validity
         fault = validity.fault(now_s)
         found = SelfCheck(
-            now_s, fault.reason if fault else "", bad_leaves=self._leaves.count_invalid()
+            now_s,
+            fault.reason if fault else "",
+            bad_leaves=self._leaves.count_invalid(),
+            config_fault=self.config_fault(),
         )
         try:
             async with asyncio.timeout(SELF_CHECK_S):

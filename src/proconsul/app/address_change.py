@@ -10,11 +10,13 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import asdict, replace
 
 from proconsul.agent.services.persisted import Persisted, Registration
+from proconsul.app.fallback import ConfigFallback
 from proconsul.config import sockaddr
 from proconsul.config.load import load_config
 from proconsul.domain.catalog.types import HealthCheck, NodeService
@@ -31,7 +33,7 @@ CHECKS_PER_LISTING = 6
 """Listing all addresses takes milliseconds on a machine with many containers, so it is done less often."""
 
 
-async def wait_for_new_address(config: AgentConfig) -> str:
+async def wait_for_new_address(config: AgentConfig, fallback: ConfigFallback | None = None) -> str:
     """Returns the address that has replaced the agent's, if systemd is there to restart it.
 
     An address that the machine had beside its own, such as a virtual IP or that of a bridge, is no successor:
@@ -48,7 +50,7 @@ async def wait_for_new_address(config: AgentConfig) -> str:
                 others = present if own in present else others
             checks += 1
             reported = ""
-        elif (address := await _configured_address(config)) not in (own, reported):
+        elif (address := await _configured_address(config, fallback)) not in (own, reported):
             if address not in others and systemd.is_supervised():
                 return address
             log.error("this machine has lost %s. To use %s, restart the agent", own, address)
@@ -56,12 +58,14 @@ async def wait_for_new_address(config: AgentConfig) -> str:
         await asyncio.sleep(CHECK_S)
 
 
-async def _configured_address(config: AgentConfig) -> str:
+async def _configured_address(config: AgentConfig, fallback: ConfigFallback | None) -> str:
     """Returns the address that a new start would use, or the present one if that start would fail."""
-    with suppress(ConfigError):  # Without a network, the template yields nothing.
-        address = (await asyncio.to_thread(load_config, config.argv)).config.addresses.bind
-        if can_bind(address):
-            return address
+    loaders = (partial(load_config, config.argv), *([fallback.load_copy] if fallback else ()))
+    for load in loaders:
+        with suppress(ConfigError):  # Without a network, the template yields nothing.
+            loaded = await asyncio.to_thread(load)
+            if loaded and can_bind(loaded.config.addresses.bind):
+                return loaded.config.addresses.bind
     return config.addresses.bind
 
 

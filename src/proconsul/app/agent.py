@@ -31,6 +31,7 @@ from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.app.address_change import move_gateway, wait_for_new_address
 from proconsul.app.auto_reload import reload_when_changed
+from proconsul.app.fallback import ConfigFallback
 from proconsul.app.gossip import lan_settings
 from proconsul.app.grpc import GrpcInterface
 from proconsul.app.http import HttpInterface, watch_plans
@@ -66,7 +67,9 @@ log = logging.getLogger("proconsul.agent")
 LEAVE_S_MAX = 30.0
 
 
-def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
+def run(
+    config: AgentConfig, warnings: Sequence[str] = (), fallback: ConfigFallback | None = None
+) -> int:
     """Run an agent until it ends, and return its exit status.
 
     `warnings` are logged only to files and syslog, because the terminal has shown them already.
@@ -88,9 +91,11 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
 
             gc.enable()
             enrol_once(config)
-        return uvloop.run(_Process(config).run())
+        return uvloop.run(_Process(config, fallback).run())
     except (ProconsulError, OSError) as error:
         log.error("Error starting agent: %s", error)
+        if fallback is not None:
+            fallback.note_failed(error)
         return 1
 
 
@@ -102,8 +107,9 @@ def _log_warnings(warnings: Sequence[str]) -> None:
 class _Process:
     """One agent process."""
 
-    def __init__(self, config: AgentConfig) -> None:
+    def __init__(self, config: AgentConfig, fallback: ConfigFallback | None) -> None:
         self._config = config
+        self._fallback = fallback
         self._metrics = Metrics(
             time.time, threading.RLock(), config.telemetry.prometheus_retention_time_s
         )
@@ -168,6 +174,7 @@ class _Process:
                 return self._exit_status
             self._start_loops(agent)
             self._write_pid()
+            await self._note_started(agent)
             systemd.notify(
                 systemd.READY
             )  # even alone, since the boot must not wait for other machines
@@ -180,6 +187,14 @@ class _Process:
             await self._aclose(agent)
         log.info("Exit code: code=%d", self._exit_status)
         return self._exit_status
+
+    async def _note_started(self, agent: Agent) -> None:
+        if (fallback := self._fallback) is None:
+            return
+        agent.self_checker.config_fault = lambda: fallback.fault
+        if fallback.fault:
+            log.error("running with the last working configuration: %s", fallback.fault)
+        await asyncio.to_thread(fallback.note_started)
 
     async def _aclose(self, agent: Agent) -> None:
         if self._http is not None:
@@ -287,7 +302,7 @@ class _Process:
             self._fail(str(error), os.EX_CONFIG)
 
     async def _restart_at_new_address(self) -> None:
-        address = await wait_for_new_address(self._config)
+        address = await wait_for_new_address(self._config, self._fallback)
         self._fail(f"shutting down: this machine has moved to {address}. Start the agent again")
 
     def _replaced(self) -> None:
@@ -464,6 +479,7 @@ class _Process:
         """Read the configuration again and take over what may change. Raises `ProconsulError`."""
         log.info("Reloading configuration...")
         old = self._config
+        files = await asyncio.to_thread(self._fallback.read_files) if self._fallback else {}
         loaded = await asyncio.to_thread(load_config, old.argv)
         new = loaded.config
         _log_warnings(loaded.warnings)
@@ -490,6 +506,8 @@ class _Process:
         agent.anti_entropy.trigger_full()
         await agent.certificates.look()
         self._config = replace(new, node_id=old.node_id)
+        if self._fallback is not None:
+            await asyncio.to_thread(self._fallback.note_reloaded, files, new)
 
     def _reload_core(self, new: AgentConfig) -> None:
         """Certificates, log level, limits and gateways."""

@@ -19,7 +19,7 @@ from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, is_ip
-from proconsul.util.errors import ConfigError
+from proconsul.util.errors import ConfigError, ListenError
 from proconsul.wire import dns
 
 log = logging.getLogger("proconsul.agent")
@@ -72,10 +72,11 @@ async def start_dns(agent: Agent, config: AgentConfig, token: Callable[[], str])
             try:
                 await listener.listen(*address, config.addresses.dns)
             except OSError as error:
-                raise ConfigError(
+                raise ListenError(
                     f"ports.dns: cannot listen on {host_port(address)}:"
                     f" {os.strerror(error.errno or 0)}; is another agent or name server running"
-                    " here? Change ports.dns, addresses.dns or client_addr"
+                    " here? Change ports.dns, addresses.dns or client_addr",
+                    address,
                 ) from error
             log.info("Started DNS server: address=%s network=udp+tcp", host_port(address))
     except ConfigError:

@@ -25,7 +25,7 @@ from proconsul.settings.http import Http
 from proconsul.settings.network import ListenAddress
 from proconsul.util import socket_paths
 from proconsul.util.address import host_port
-from proconsul.util.errors import ConfigError
+from proconsul.util.errors import ConfigError, ListenError
 
 if TYPE_CHECKING:
     from proconsul.app.watches import ConfiguredWatch, Watches
@@ -135,9 +135,10 @@ class HttpInterface:
             raise ConfigError(f"unix_sockets: {error}") from error
         except OSError as error:
             where = address if isinstance(address, str) else host_port(address)
-            raise ConfigError(
+            raise ListenError(
                 f"ports.{name}: cannot listen on {where}: {os.strerror(error.errno or 0)}; is "
-                f"another agent running here? Change ports.{name}, addresses.{name} or client_addr"
+                f"another agent running here? Change ports.{name}, addresses.{name} or client_addr",
+                address,
             ) from error
 
 

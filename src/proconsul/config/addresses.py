@@ -11,6 +11,7 @@ from proconsul.config import sockaddr
 from proconsul.config.errors import MissingAddressError, SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.schema import SETTINGS
+from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import Addresses, ListenAddress, Ports
 from proconsul.util.address import Address
 
@@ -218,3 +219,14 @@ class AddressBuilder(Struct, frozen=True):
                 if own or ipaddress.ip_address(host).version == version:
                     tagged[f"{name}_{key}"] = own or host
         return tagged
+
+
+def listeners_of(config: AgentConfig) -> dict[str, tuple[ListenAddress | None, ...]]:
+    """Returns the addresses at which an agent listens, by the settings that choose their hosts."""
+    own = config.addresses
+    return {
+        "bind_addr": (own.rpc_bind,) if config.server else (),
+        "bind_addr or serf_lan": (own.serf_lan_bind,),
+        "serf_wan": (own.serf_wan_bind,) if config.server else (),
+        "client_addr or addresses": (*own.dns, *own.http, *own.https, *own.grpc, *own.grpc_tls),
+    }

@@ -37,11 +37,12 @@ def load_config(
     interfaces: Callable[[], list[sockaddr.Interface]] = sockaddr.interfaces,
     hostname: Callable[[], str] = socket.gethostname,
     to_run_here: bool = True,
+    files: Sequence[ConfigSource] | None = None,
 ) -> Loaded:
     """Parses the flags of `agent`, reads the named files, and merges, builds and validates the settings.
 
     It only reads files and writes nothing. If this machine lacks something, that is an error only with
-    `to_run_here`, and otherwise a warning. Raises ConfigError.
+    `to_run_here`, and otherwise a warning. `files` take the place of the named files. Raises ConfigError.
 
     Later sources override earlier ones, in this order: defaults, -dev, list flags, files in the given order,
     other flags, -hcl fragments.
@@ -58,7 +59,7 @@ def load_config(
     sources: list[ConfigSource] = [
         *([dev_source()] if dev else ()),
         flags.lists,
-        *read_paths(parsed["config-file"], format_, warnings),
+        *(read_paths(parsed["config-file"], format_, warnings) if files is None else files),
         flags.values,
         *(
             parse_text(text, "hcl", f"flags-{number}.hcl")

@@ -20,7 +20,7 @@ from typing_extensions import override
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import Stream
 from proconsul.util.address import Address, bind_hint, host_port
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ListenError
 
 log = logging.getLogger("proconsul.memberlist")
 
@@ -35,7 +35,7 @@ BIND_ATTEMPTS = 10
 """How many random ports are tried until UDP and TCP are free on the same one."""
 
 
-class GossipBindError(ProconsulError):
+class GossipBindError(ListenError):
     """The sockets could not be opened."""
 
 
@@ -120,7 +120,8 @@ class SocketTransport:
                     reason = os.strerror(cause.errno) if cause.errno else str(error)
                     raise GossipBindError(
                         f"cannot bind gossip to {host_port((self._host, self._port))}: {reason}; "
-                        f"{bind_hint(cause)} See bind_addr, ports.serf_lan and ports.serf_wan"
+                        f"{bind_hint(cause)} See bind_addr, ports.serf_lan and ports.serf_wan",
+                        (self._host, self._port),
                     ) from error
 
     async def _bind(self, on_packet: OnPacket, on_stream: OnStream) -> None:

@@ -35,7 +35,7 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.util.address import bind_hint, host_port
-from proconsul.util.errors import ConfigError
+from proconsul.util.errors import ListenError
 
 if TYPE_CHECKING:
     from proconsul.rpc.grpc.service import GrpcMethod
@@ -109,14 +109,15 @@ class ServerPort:
         """Bounds the connections of each client."""
 
     async def start(self) -> None:
-        """Begins to accept connections. Raises `ConfigError` if the port is taken."""
+        """Begins to accept connections. Raises `ListenError` if the port is taken."""
         host, port = self._address
         try:
             await self._own.run(self._listener.start(host, port))
         except OSError as error:
-            raise ConfigError(
+            raise ListenError(
                 f"ports.server: cannot listen on {host_port((host, port))} for RPC: {error.strerror}; "
-                f"{bind_hint(error)} Change bind_addr or ports.server"
+                f"{bind_hint(error)} Change bind_addr or ports.server",
+                self._address,
             ) from error
 
     def refuse(self, refusal: PeerCheck, branch_of: BranchOf, *, is_stricter: bool = True) -> None:

@@ -27,3 +27,11 @@ class NewerDataError(ProconsulError):
 
 class ConfigError(ProconsulError):
     """A setting is unknown, invalid or contradictory. The message names the key, the file and what to do."""
+
+
+class ListenError(ConfigError):
+    """The agent cannot listen at `address`, which is a host and a port, or the path of a Unix socket."""
+
+    def __init__(self, message: str, address: tuple[str, int] | str) -> None:
+        super().__init__(message)
+        self.address = address

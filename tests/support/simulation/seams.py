@@ -43,6 +43,7 @@ from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.rpc.forward import Forwarder
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.server.scheduled_snapshots import worker
+from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_tunnels
 from tests.support.simulation.commands import BlockingSocket, block_on
 from tests.support.simulation.envoy import Envoy
@@ -330,12 +331,17 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     """Lets `proconsul agent` use the simulated loop, and `connect envoy` start the model of Envoy."""
     create_server = XdsServer.__init__
 
-    def run_agent(config: Any, _warnings: object) -> int:
+    def run_agent(config: Any, _warnings: object, fallback: Any) -> int:
         gc.enable()
         if config.agent_ca.invitation:
             enrol_once(config)
-        current().program = program = agent._Process(config)
-        return block_on(program.run())
+        current().program = program = agent._Process(config, fallback)
+        try:
+            return block_on(program.run())
+        except (ProconsulError, OSError) as error:
+            if fallback is not None:
+                fallback.note_failed(error)
+            raise
 
     def serve_xds(server: XdsServer, *args: Any, **options: Any) -> None:
         create_server(server, *args, **options)

@@ -15,6 +15,7 @@ from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
 from proconsul.config.node_id import resolve_node_id
+from proconsul.host.own_files import find_fallback
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -29,12 +30,16 @@ def run(parsed: Parsed) -> int:
     $ proconsul agent -dev
     $ proconsul agent -config-dir /etc/consul.d
     """
+    fallback = None
     try:
-        if (loaded := load_with_addresses(parsed.argv, _warn)) is None:
+        fallback = find_fallback(parsed.argv)
+        if (loaded := load_with_addresses(parsed.argv, _warn, fallback)) is None:
             return 0
         config, warnings = loaded
         node_id = resolve_node_id(config)
     except (ConfigError, OSError) as error:
+        if fallback is not None:
+            fallback.note_failed(error)
         raise CommandError(_at(syslog.LOG_ERR, f"==> {error}")) from None
     for warning in warnings:
         _warn(warning)
@@ -47,7 +52,7 @@ def run(parsed: Parsed) -> int:
     # This import loads most of the program, so it comes after the help and the first lines.
     from proconsul.app.agent import run as run_agent
 
-    return run_agent(replace(config, node_id=node_id), warnings)
+    return run_agent(replace(config, node_id=node_id), warnings, fallback)
 
 
 def _warn(text: str) -> None:

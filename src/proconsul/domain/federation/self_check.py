@@ -17,6 +17,7 @@ TOO_SLOW = f"no response in {SELF_CHECK_S} s, so it or the servers may be overlo
 ERROR_CHARS_MAX = 200
 PROXIES_MAX = 3
 ID_CHARS_MAX = 64
+CONFIG_FAULT_CHARS_MAX = 300
 
 
 class SelfCheck(Struct, frozen=True):
@@ -33,3 +34,5 @@ class SelfCheck(Struct, frozen=True):
     """How many certificates that its proxies use are not valid."""
     stale_proxies: tuple[str, ...] = ()
     """The IDs of some proxies whose token no longer works. Envoy then keeps its last intentions."""
+    config_fault: str = ""
+    """Why it runs with the copy of the operator's files (ADR 94). Release 0.3.0 ignores this field."""

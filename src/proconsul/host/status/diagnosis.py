@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from proconsul.cluster.copies import files as copies
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.causes import machine as causes
-from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.enrolment.machines import SERVER
@@ -55,6 +55,9 @@ def diagnose(observed: MachineObservations) -> list[StatusRow]:
 
 
 def _system_rows(machine: LocalMachine, system: ObservedSystem) -> Iterator[StatusRow]:
+    if system.config_fault:
+        state = f"is the last working one: {system.config_fault!r}"
+        yield StatusRow.of("Configuration", machine.found(health.CONFIGURATION_NOT_IN_FORCE, state))
     state = f"{machine.node} in {machine.datacenter} at {machine.address}, {' and '.join(machine.roles)}"
     if system.lost_address:
         state += f", but it no longer has the address {system.lost_address}"

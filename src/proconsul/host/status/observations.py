@@ -74,6 +74,8 @@ class ObservedSystem:
     """The IDs of other users, by the port of the agent that they hold."""
     incidents: Mapping[Path, str] = field(default_factory=dict)
     fence: str | None = None
+    config_fault: str = ""
+    """Why the agent's last run has used the copy of the operator's files, if it has."""
     agent_unit_state: str = ""
     units: Sequence[ObservedUnit] = ()
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from proconsul.client import ApiError
 from proconsul.cluster.copies import files as copies
+from proconsul.config.last_good import record
 from proconsul.config.tls import tls_config
 from proconsul.domain.enrolment.machines import (
     CLIENT,
@@ -69,6 +70,7 @@ def observe_system(
         foreign_listeners=dict(_foreign_listeners(machine)),
         incidents=dict(_incidents(machine)),
         fence=_fence(machine),
+        config_fault=_config_fault(machine),
         agent_unit_state=units.state(texts.AGENT_UNIT) if machine.has_units else "",
         units=list(_units(roles, services)) if machine.has_units else (),
     )
@@ -110,6 +112,13 @@ def _fence(machine: Installed) -> str | None:
         if fence := copies.read_fence(Path(machine.config.data_dir)):
             return fence.reason
     return None
+
+
+def _config_fault(machine: Installed) -> str:
+    with suppress(OSError), host.as_owner(machine.directory):
+        if last_good := record.read(Path(machine.config.data_dir)):
+            return last_good.fault
+    return ""
 
 
 def _units(roles: Sequence[str], services: Sequence[Definition]) -> Iterator[ObservedUnit]:

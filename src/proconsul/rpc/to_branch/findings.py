@@ -40,6 +40,7 @@ OWN_CAUSES = {
         certificates.BRANCH_ROOT_EXPIRES,
         certificates.EXPIRES,
         health.BRANCH_OBSTACLE,
+        health.CONFIGURATION_NOT_IN_FORCE,
         health.LEAF_INVALID,
         health.MACHINE_COPY,
         health.MACHINE_GATEWAY,

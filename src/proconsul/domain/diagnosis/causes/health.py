@@ -27,6 +27,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
     provided,
+    restart_agent,
     run,
     wait,
 )
@@ -83,6 +84,13 @@ MACHINE_COPY = Cause(
     Severity.WARNING,
     "A copy of a running machine has started, and was fenced.",
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
+)
+CONFIGURATION_NOT_IN_FORCE = Cause(
+    "configuration-not-in-force",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "An agent could not start with your files, and runs with their last working copy.",
+    investigate("correct the file on that machine") + restart_agent(DATACENTER, [NODE]),
 )
 MACHINE_NAMESAKE = Cause(
     "machine-namesake",

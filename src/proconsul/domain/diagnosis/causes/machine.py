@@ -43,7 +43,7 @@ CONFIGURATION_INVALID = Cause(
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "The configuration files are not valid.",
-    investigate("correct it, or the agent will not start: {error}"),
+    investigate("correct it, because the agent cannot use it: {error}"),
 )
 ADDRESS_CHANGED = Cause(
     "address-changed",

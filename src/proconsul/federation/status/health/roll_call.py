@@ -77,6 +77,8 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
         else:
             rows = []
         found += rows[:1] or _of_gateway(machine, gateways)
+        if check and check.config_fault:
+            found.append(_runs_with_copy(machine, check.config_fault))
         await checkpoint()
     known = {row.node for row in record.machines.values() if row.datacenter == context.datacenter}
     for node in sorted((checks.keys() & alive.keys()) - known) if record.machines else ():
@@ -128,6 +130,14 @@ def _unlisted(datacenter: str, node: str) -> Finding:
         f"the machine {node!r} is alive in gossip, but its servers do not list it",
         remedy=provided("you know that machine", remedies.enrol_again(datacenter, node))
         + provided("it does not belong", stop),
+    )
+
+
+def _runs_with_copy(machine: ListedMachine, fault: str) -> Finding:
+    return health.CONFIGURATION_NOT_IN_FORCE.found(
+        f"the agent of {machine.node} runs with its last working configuration: {fault!r}",
+        datacenter=machine.datacenter,
+        node=machine.node,
     )
 
 

@@ -1,0 +1,1 @@
+"""The copy of an operator's configuration files with which the agent last worked (ADR 94)."""

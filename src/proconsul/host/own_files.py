@@ -1,0 +1,43 @@
+"""Tells the operator's own configuration files from those of `setup` and `services add` (ADR 94)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from proconsul.app.fallback import ConfigFallback
+from proconsul.config.last_good.directory import ConfigDirectory
+from proconsul.config.load import configuration_paths
+from proconsul.config.merge import merge
+from proconsul.config.sources import read_paths
+from proconsul.host import texts
+from proconsul.host.stamp import Stamp
+
+_GENERATED = (
+    texts.AGENT_FILE,
+    texts.ENCRYPT_TO_FILE,
+    texts.FIRST_START_FILE,
+    texts.SECRETS_FILE,
+    texts.SOCKETS_FILE,
+    "service-*.json",
+)
+
+
+def is_generated(name: str) -> bool:
+    """Returns True for the name of a file that `setup` or `services add` writes."""
+    return any(fnmatchcase(name, pattern) for pattern in _GENERATED)
+
+
+def find_fallback(argv: Sequence[str]) -> ConfigFallback | None:
+    """Returns None unless these flags of `agent` name only a directory from `setup`.
+
+    The copy is in the data directory that `setup` has chosen, since the operator's files may name a wrong
+    one. Raises `ConfigError` and `OSError`.
+    """
+    paths = [Path(path) for path in configuration_paths(argv)]
+    if len(paths) != 1 or not (paths[0] / texts.AGENT_FILE).is_file() or not Stamp.read(paths[0]):
+        return None
+    data_dir = merge(read_paths([str(paths[0] / texts.AGENT_FILE)], "", [])).get("data_dir")
+    directory = ConfigDirectory(argv, paths[0], is_generated)
+    return ConfigFallback(directory, Path(data_dir)) if data_dir else None
