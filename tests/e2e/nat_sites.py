@@ -100,11 +100,19 @@ def _private_address(address: str) -> str:
     )
 
 
+def set_record(directory: Path, name: str, address: str) -> None:
+    """Changes the file that all machines of `nat_sites` have as /etc/hosts."""
+    (directory / "hosts").write_text(f"127.0.0.1 localhost\n{address} {name}\n")
+
+
 @contextmanager
 def nat_sites(
-    directory: Path, *names: str, build: Path | None = None
+    directory: Path, *names: str, build: Path | None = None, hub_name: str = ""
 ) -> Iterator[tuple[Node, list[NatSite]]]:
-    """Yields the running primary dc1, and sites that have not joined yet. All run `build`, if given."""
+    """Yields the running primary dc1, and sites that have not joined yet. All run `build`, if given.
+
+    With `hub_name`, that is the WAN address of the hub.
+    """
     peers.namespaces()
     with ExitStack() as stack:
         numbers = range(1, len(names) + 2)
@@ -119,7 +127,10 @@ def nat_sites(
             node.run(f"PATH={Path(peers.envoy()).parent}:$PATH")
             if build:
                 node.run(f"BUILD={build}; {WITH_BUILD}")
-        assert not hub.set_up()
+            if hub_name:
+                set_record(directory, hub_name, first.address)
+                node.run(f"mount --bind {directory}/hosts /etc/hosts")
+        assert not hub.set_up(f"-wan-address {hub_name}" if hub_name else "")
         hub.run("export CONSUL_HTTP_TOKEN=$(cat own/config/tokens/management)")
         hub.wait_until_ready()
         yield hub, sites

@@ -27,6 +27,7 @@ STEPS = steps_of(PAGE)
 SHOPS = ("shop1", "shop2", "shop3")
 ALERT_S = 420.0
 _INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get install -y /mnt/*.deb"
+_RECORD = "\necho 10.9.0.1 hub.example.com >> /etc/hosts"
 _FIRST_BOOT = """
 rm /etc/ssh/ssh_host_*
 mkdir /etc/systemd/system/ssh.service.d
@@ -60,7 +61,10 @@ class Retailer(ExitStack):
         self.untyped = set(STEPS)
 
     def start(self) -> None:
-        for kind, script in (("hub", _INSTALL), ("shop", _INSTALL + _FIRST_BOOT)):
+        for kind, script in (
+            ("hub", _INSTALL + _RECORD),
+            ("shop", _INSTALL + _FIRST_BOOT + _RECORD),
+        ):
             below = Path(f"{self._packages}/installed/upper:{peers.debian_root()}")
             volume = f"{peers.debian_packages() / kind}:/mnt:ro"
             add_layer(self._directory / kind, script, volume, root=below)

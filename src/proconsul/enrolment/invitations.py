@@ -35,7 +35,7 @@ from proconsul.enrolment import predecessors
 from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
-from proconsul.enrolment.sites import primary_gateways
+from proconsul.enrolment.sites import primary_gateways, sole_bare_address
 from proconsul.pki.pins import pin_of
 from proconsul.server.context import ServerContext
 from proconsul.server.expiry import ExpiryClock
@@ -103,6 +103,8 @@ async def create(
     )
     warnings = _warnings(context, site, request.replaces) if SERVER in roles else ()
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
+    if SERVER in roles and site.datacenter in admitting.outbound_only:
+        warnings += tuple(_address_warnings(context, site.datacenter, admitting.topology))
     if site.datacenter in admitting.branches - context.membership.roles.branches:
         warnings += new_branch_warnings(
             context.store.tables.config_entries.values(), site.datacenter
@@ -154,6 +156,15 @@ async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
         and machine.incarnation > record.roles.incarnation(datacenter)
     ]:
         await context.membership.commit(*planted)
+
+
+def _address_warnings(context: ServerContext, name: str, topology: Topology) -> Iterator[str]:
+    """Yields a warning if a move of the hub would strand the outbound-only site `name`."""
+    if not context.is_branch and (address := sole_bare_address(context, topology)):
+        yield (
+            f"{name} will know only the address {address}, and nobody can dial it to give it a new one."
+            " Give the gateway a DNS name with `proconsul setup -wan-address NAME`."
+        )
 
 
 def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> Iterator[str]:

@@ -17,7 +17,7 @@ from proconsul.enrolment.gossip_keys import first_keys_of_branch, keys_of
 from proconsul.enrolment.validation import checked_site
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
-from proconsul.util.address import Address
+from proconsul.util.address import Address, is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
 
@@ -46,6 +46,21 @@ def primary_gateways(
         found += states.addresses(states.exposed((state and state.mesh_gateways) or ()), wan=True)
     # A gateway's token chooses its address, and machines refuse an invitation with an invalid one.
     return tuple(filter(is_address, found))
+
+
+def sole_bare_address(context: ServerContext, topology: Topology) -> str | None:
+    """Returns the IP address that is the only route of an outbound-only site, or None if there are more.
+
+    Such a site dials the relays, and the other datacenters that are no spokes as a last resort. It follows a
+    DNS name by itself. Two ports of one address move together, so they count as one.
+    """
+    hosts = {
+        host
+        for state in context.store.federation.all().value
+        if state.datacenter not in topology.spokes
+        for host, _ in states.addresses(states.exposed(state.mesh_gateways or ()), wan=True)
+    }
+    return hosts.pop() if len(hosts) == 1 and all(map(is_ip, hosts)) else None
 
 
 class Sites:

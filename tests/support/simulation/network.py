@@ -77,6 +77,8 @@ class Network:
         self.firewall = firewall
         self.started_at = int(time.time())
         self.disks = Disks()
+        self.records = {"localhost": "127.0.0.1"}
+        """The DNS of all machines: the IP address of each name."""
         self.hosts: dict[str, Host] = {}
         """By private and by public IP address."""
         self.cuts: set[tuple[Host, Host]] = set()
@@ -148,7 +150,7 @@ class Host:
         return (ip == self.address and self.has_address) or ip == "0.0.0.0" or ip.startswith("127.")
 
     def resolve(self, name: str, port: int | None, *_: Any, **__: Any) -> list[Any]:
-        if not is_ip(ip := "127.0.0.1" if name == "localhost" else name):
+        if not is_ip(ip := self.network.records.get(name, name)):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port or 0))]
 
@@ -168,6 +170,7 @@ class Host:
         return self.ports.get((kind, ip, number)) or self.ports.get((kind, "0.0.0.0", number))
 
     async def connect(self, process: Process, address: Address, factory: Any) -> tuple[Any, Any]:
+        address = self.network.records.get(address[0], address[0]), address[1]
         await asyncio.sleep(2 * self.delay_s(self.network.hosts.get(address[0], self)))
         for _ in range(SYN_ATTEMPTS):
             if target := self.network.route(self, address):
