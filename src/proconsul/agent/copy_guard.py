@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import os
 import random
 import secrets
 import time
@@ -25,6 +26,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.client.direct_dialer import DirectDialer
+from proconsul.runtime import systemd
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError, WireError
@@ -40,10 +42,18 @@ FORMER_S = 72 * 3600.0
 """A former address is asked for this long, which is how long Serf retries a failed member."""
 SERVERS_MAX = 8
 SERVERS_OF_MOVED_CLIENT = 3
+FENCED_POLL_S = 10.0
+LEFT_S = 120.0
+"""A waiting copy lets the original stay away for this long, because a client also leaves for a reboot."""
 
 
 class FencedError(ProconsulError):
     """This machine is a copy. The agent has to exit without leaving, which would affect the original."""
+
+    def __init__(self, message: str, exit_status: int) -> None:
+        super().__init__(message)
+        self.exit_status = exit_status
+        """After `EX_CONFIG`, systemd does not start the agent again."""
 
 
 class CopyGuard:
@@ -79,20 +89,57 @@ class CopyGuard:
         """The IP addresses from which this agent has moved lately."""
         return {address.host for address in self._record.former}
 
-    async def check_fence(self) -> None:
-        """Raises `FencedError` if an earlier run was fenced, unless one of the two has a new identity.
+    @property
+    def _can_wait(self) -> bool:
+        return not self._config.server and systemd.is_supervised()
 
-        Silence lifts no fence, because the original may be rebooting. A server's data and a shared key
-        remain copies whatever the original does.
+    async def check_fence(self) -> bool:
+        """Returns True unless the fence of an earlier run still applies.
+
+        If it applies, a client under systemd gets False, and awaits `wait_behind_fence`. Any other agent gets
+        `FencedError`. Silence lifts no fence, because the original may be rebooting:
+
+            this machine has an identity of its own now          every fence ends
+            the original has one, and they share no key          a client's fence ends
+            the original has left, or `force-leave` says so      a client's fence ends
+
+        A server's copy lacks later votes and writes, whatever the original does.
         """
         fence = self._fence
         if fence is None or not fence.covers(self._contest.own, self._key_digest):
-            return
-        if fence.original and not (self._config.server or self._key_digest):
-            other = await identify(self._core.lan, fence.original.address)
-            if other and not replace(fence, original=other).covers(self._contest.own):
+            return True
+        if await self._has_original_changed(fence) or await self._has_original_left(fence):
+            return True
+        error = self._error(fence.reason)
+        if not self._can_wait:
+            raise error
+        log.error("%s", error)
+        return False
+
+    async def wait_behind_fence(self) -> None:
+        """Returns when another start may succeed: the original has left or changed, or the fence is gone."""
+        fence = self._fence
+        assert fence is not None
+        assert self._data_dir is not None
+        systemd.notify(b"STATUS=Fenced, because this machine is a copy")
+        systemd.notify(systemd.READY)  # The boot must go on.
+        left_s = 0.0
+        while left_s < LEFT_S and os.path.lexists(self._data_dir / files.FENCE_FILE):
+            await asyncio.sleep(FENCED_POLL_S)
+            if await self._has_original_changed(fence):
                 return
-        raise self._error(fence.reason)
+            left_s = left_s + FENCED_POLL_S if await self._has_original_left(fence) else 0.0
+
+    async def _has_original_changed(self, fence: files.IdentityFence) -> bool:
+        if fence.original is None or self._config.server or self._key_digest:
+            return False
+        other = await identify(self._core.lan, fence.original.address)
+        return other is not None and not replace(fence, original=other).covers(self._contest.own)
+
+    async def _has_original_left(self, fence: files.IdentityFence) -> bool:
+        if fence.original is None or self._config.server:
+            return False
+        return await self._exchange.has_left(self._record.servers, fence.original.node)
 
     async def check(self) -> None:
         """Returns within `QUERY_S` unless an earlier copy responds. Then it raises `FencedError`."""
@@ -104,7 +151,9 @@ class CopyGuard:
                     _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         await self._enforce()
         if self._fence is not None:
-            log.info("the fence is lifted, because this machine has an identity of its own now")
+            log.info(
+                "the fence is lifted, because no other machine runs with this identity any more"
+            )
             await self._lift_fence()
         if not (self._config.server or self._record.former):
             self._unasked = []  # it is the copy that keeps asking, and gossip shows a conflict
@@ -215,6 +264,9 @@ class CopyGuard:
                 await asyncio.to_thread(files.write_fence, self._data_dir, fence)
             except OSError as error:
                 log.error("the fence will not outlast a restart, so keep this agent off: %s", error)
+            else:
+                if self._can_wait:  # The next start waits behind the fence.
+                    raise self._error(reason, os.EX_TEMPFAIL)
         raise self._error(reason)
 
     async def _note_fenced_copies(self) -> None:
@@ -228,7 +280,6 @@ class CopyGuard:
             with suppress(OSError):
                 await asyncio.to_thread((self._data_dir / files.FENCE_FILE).unlink)
 
-    def _error(self, reason: str) -> FencedError:
-        return FencedError(
-            f"this machine is fenced: {reason}. Remedy: {files.remedy(self._data_dir)}"
-        )
+    def _error(self, reason: str, exit_status: int = os.EX_CONFIG) -> FencedError:
+        remedy = files.remedy(self._data_dir, "" if self._config.server else self._config.node_name)
+        return FencedError(f"this machine is fenced: {reason}. Remedy: {remedy}", exit_status)

@@ -152,7 +152,8 @@ class _Process:
         self._handle_signals()
         try:
             copies = self._copies = CopyGuard(config, core, self._scope)
-            await copies.check_fence()
+            if not await copies.check_fence():
+                return await self._wait_behind_fence(agent, copies)
             services, checks = build.definitions(config)
             await self._start_audit(agent)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):
@@ -182,7 +183,7 @@ class _Process:
             memory.freeze_after_start()
             await self._until_end(agent)
         except FencedError as error:
-            self._fail(str(error), os.EX_CONFIG)
+            self._fail(str(error), error.exit_status)
         finally:
             await self._aclose(agent)
         log.info("Exit code: code=%d", self._exit_status)
@@ -294,12 +295,22 @@ class _Process:
                 "replacement", watch_replacement(self._config, agent, self._replaced)
             )
 
+    async def _wait_behind_fence(self, agent: Agent, copies: CopyGuard) -> int:
+        """Returns the exit status. The wait may take months, so a new process reads the files again."""
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)
+        gc.enable()
+        await self._until_end(agent, self._scope.spawn("fence", copies.wait_behind_fence()))
+        if self._ended.is_set():
+            return self._exit_status
+        log.info("exiting to be started again, because the fence may have ended")
+        return os.EX_TEMPFAIL
+
     async def _watch_copies(self, copies: CopyGuard) -> None:
         try:
             # A copy from a partition may have written its address into the catalog.
             await copies.watch(self._generation, self._agent.anti_entropy.trigger_full)
         except FencedError as error:
-            self._fail(str(error), os.EX_CONFIG)
+            self._fail(str(error), error.exit_status)
 
     async def _restart_at_new_address(self) -> None:
         address = await wait_for_new_address(self._config, self._fallback)

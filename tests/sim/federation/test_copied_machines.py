@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
+from proconsul.agent.copy_guard import LEFT_S
 from tests.sim.federation.layouts import (
     one_server,
     server_and_client,
@@ -17,7 +20,9 @@ from tests.support.simulation.machine import Machine
 
 
 def is_fenced(machine: Machine) -> bool:
-    return (machine.data / "fenced").exists() and "agent" not in machine.running
+    """A server exits. A client's agent waits, but opens no port."""
+    is_idle = "agent" not in machine.running if machine.is_server else not machine.ports
+    return (machine.data / "fenced").exists() and is_idle
 
 
 def separate(federation: Federation, left: list[Machine], right: list[Machine]) -> None:
@@ -218,14 +223,15 @@ def test_a_fence_ends_when_the_identities_differ(federation: Federation, change:
     if change == "copy of 0.2.0":
         (copy.data / "fenced").write_text("it is a copy of sc")
     original.power_off()
-    copy.power_on()
+    copy.restart()
     federation.sleep(5)
     assert is_fenced(copy)
 
     ((original if change == "original" else copy).data / "node-id").unlink()
     original.power_on()
     federation.sleep(3)
-    copy.power_on()
+    if change != "original":
+        copy.restart()
     federation.until(lambda: copy.is_ready() and original.is_ready())
     assert not (copy.data / "fenced").exists()
 
@@ -238,13 +244,113 @@ def test_an_enrolled_copy_is_fenced_until_it_has_its_own_key(federation: Federat
     federation.until(lambda: is_fenced(copy), 5)
     federation["c1"].power_off()
     (copy.data / "node-id").unlink()
-    copy.power_on()
+    copy.restart()
     federation.sleep(5)
     assert is_fenced(copy)
     other = federation.add("dc1", "other", "client")
     (copy.data / "fenced").rename(other.data / "fenced")
     other.restart()
     federation.until(other.is_ready, 10)
+
+
+def fenced_copy_of(original: Machine) -> Machine:
+    original.federation.sleep(2)
+    copy = original.clone()
+    copy.power_on()
+    original.federation.until(lambda: is_fenced(copy), 5)
+    original.federation.sleep(5)
+    return copy
+
+
+def shut_down(machine: Machine) -> None:
+    machine.running["agent"].signals[signal.SIGTERM]()
+    machine.federation.until(lambda: "agent" not in machine.running, 30)
+    machine.power_off()
+
+
+def reboot(machine: Machine) -> None:
+    machine.power_off()
+    machine.power_on()
+
+
+@starts_from(server_and_client)
+def test_a_silent_original_ends_no_fence_until_an_operator_says_that_it_has_left(
+    federation: Federation,
+) -> None:
+    copy = fenced_copy_of(federation["c1"])
+    federation["c1"].power_off()
+    federation.sleep(LEFT_S + 30)
+    reboot(copy)
+    federation.sleep(5)
+    assert is_fenced(copy)
+    assert "force-leave c1" in " ".join(copy.as_root("status").output.split())
+
+    federation["s1"].run("force-leave c1")
+    federation.until(copy.is_ready, LEFT_S + 30)
+    federation["c1"].power_on()
+    federation.until(lambda: is_fenced(federation["c1"]), 10)
+    assert copy.is_ready()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", ["nothing", "copy restarts", "all restart"])
+@starts_from(server_and_client)
+def test_the_copy_of_a_client_starts_once_the_original_has_left(
+    federation: Federation, then: str
+) -> None:
+    copy = fenced_copy_of(federation["c1"])
+    shut_down(federation["c1"])
+    if then == "all restart":  # The server's gossip forgets who has left.
+        reboot(federation["s1"])
+        federation.sleep(15)
+    if then != "nothing":
+        reboot(copy)
+    federation.until(copy.is_ready, LEFT_S + 30 if then == "nothing" else 15)
+    assert copy.get("/v1/catalog/node/c1")["Node"]["Address"] == copy.address
+    assert "machine-copy" not in federation.until(federation["s1"].status).output
+
+
+@pytest.mark.slow
+@starts_from(server_and_client)
+def test_a_waiting_copy_does_not_take_over_while_the_original_reboots(
+    federation: Federation,
+) -> None:
+    original = federation["c1"]
+    copy = fenced_copy_of(original)
+    for _ in range(2):
+        shut_down(original)
+        federation.sleep(LEFT_S - 30)
+        original.power_on()
+        federation.sleep(30)
+    assert is_fenced(copy)
+    original.power_off()  # Its earlier departures no longer count.
+    reboot(federation["s1"])
+    federation.sleep(LEFT_S + 30)
+    assert is_fenced(copy)
+
+
+@pytest.mark.slow
+@starts_from(server_and_client)
+def test_a_waiting_copy_notices_that_its_fence_was_deleted(federation: Federation) -> None:
+    copy = fenced_copy_of(federation["c1"])
+    federation["c1"].power_off()
+    federation.sleep(30)
+    (copy.data / "fenced").unlink()
+    federation.until(copy.is_ready, 60)
+
+
+@pytest.mark.slow
+@starts_from(three_servers_and_client)
+def test_the_copy_of_a_server_stays_fenced_after_the_original_has_left(
+    federation: Federation,
+) -> None:
+    original = choose(federation, "follower")
+    copy = fenced_copy_of(original)
+    original.run("leave")
+    federation.sleep(15)
+    reboot(copy)
+    federation.sleep(5)
+    assert is_fenced(copy)
 
 
 def configured_by_hand(federation: Federation) -> None:

@@ -6,6 +6,7 @@ Each request has a new connection, since a pooled one may lead to an earlier own
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 
 from proconsul.domain.base import decode, encode
@@ -15,6 +16,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.methods.operator import RaftStats, RaftStatsRequest
+from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 
@@ -27,7 +29,7 @@ _PORTS = range(1, 1 << 16)
 
 
 class ClaimExchange:
-    """Both methods return the claims of the copies that were found, or None without a response."""
+    """The two queries return the claims of the copies that were found, or None without a response."""
 
     def __init__(self, datacenter: str, dialer: Dialer, lan: GossipPool) -> None:
         self._datacenter = datacenter
@@ -38,12 +40,26 @@ class ClaimExchange:
         self, address: AgentAddress, claim: SignedClaim, *, is_relayed: bool = False
     ) -> tuple[SignedClaim, ...] | None:
         """Asks at the server port, where TLS proves that a server responds."""
+        request = RaftStatsRequest(claim=claim, is_relayed=is_relayed)
+        stats = await self._call(address, request, RELAY_S if is_relayed else QUERY_S)
+        return None if stats is None else stats.claims or ()
+
+    async def has_left(self, servers: Iterable[AgentAddress], node: str) -> bool:
+        """Returns True if one of the servers knows that the node has left, and none of them contradicts."""
+        request = RaftStatsRequest(departure_of=node)
+        calls = (self._call(address, request, QUERY_S) for address in servers)
+        opinions = {stats.has_left for stats in await run_concurrently("departure", calls) if stats}
+        return True in opinions and False not in opinions
+
+    async def _call(
+        self, address: AgentAddress, request: RaftStatsRequest, timeout_s: float
+    ) -> RaftStats | None:
         if address.rpc_port not in _PORTS:
             return None
         now = asyncio.get_running_loop().time()
-        deadline = now + (RELAY_S if is_relayed else QUERY_S)
+        deadline = now + timeout_s
         to = Destination(self._datacenter, "", (address.host, address.rpc_port))
-        body = encode(RaftStatsRequest(claim=claim, is_relayed=is_relayed))
+        body = encode(request)
         try:
             stream = await self._dialer.dial(to, Purpose.RPC_MULTI, deadline)
             connection = PooledConnection(stream, now, idle_streams_max=1)
@@ -52,7 +68,7 @@ class ClaimExchange:
                 await connection.aclose()
             finally:
                 connection.session.abort()
-            return decode(response, RaftStats).claims or ()
+            return decode(response, RaftStats)
         except (ProconsulError, TimeoutError, ValueError):
             return None
 

@@ -104,10 +104,11 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
     return fence
 
 
-def remedy(data_dir: Path | None) -> str:
-    """Returns what the operator of a fenced machine should do."""
+def remedy(data_dir: Path | None, client: str = "") -> str:
+    """Returns what the operator of a fenced machine should do. `client` is the name of a fenced client."""
     lift = f"delete {data_dir / FENCE_FILE} and " if data_dir else ""
+    remotely = f"run `proconsul force-leave {client}` on another machine, or " if client else ""
     return (
         "erase this machine, or set it up anew with another name and node ID. If the other one is gone for"
-        f" good, {lift}start the agent. See {RUNBOOK}"
+        f" good, {remotely}{lift}start the agent. See {RUNBOOK}"
     )

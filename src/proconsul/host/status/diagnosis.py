@@ -79,7 +79,9 @@ def _agent_row(observed: MachineObservations) -> StatusRow:
     system = observed.system
     agent = observed.agent
     if system.fence is not None:
-        remedy = investigate(copies.remedy(system.data_dir))
+        remedy = investigate(
+            copies.remedy(system.data_dir, "" if SERVER in machine.roles else machine.node)
+        )
         return StatusRow.of(
             "Agent", causes.FENCED.found(f"is fenced: {system.fence!r}", remedy=remedy)
         )

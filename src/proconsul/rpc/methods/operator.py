@@ -25,6 +25,8 @@ class RaftStatsRequest(GoStruct, frozen=True, gc=False):
     """Asks for `RaftStats.claims`: those of other processes with the sender's identity (ADR 56)."""
     is_relayed: bool | UnsetType = UNSET
     """True if a server passes the claim on, which happens only once."""
+    departure_of: str | UnsetType = UNSET
+    """The name of a node, for `RaftStats.has_left`."""
 
 
 class SelfDescription(GoStruct, frozen=True):
@@ -48,6 +50,8 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     description: SelfDescription | UnsetType = UNSET
     report: StandingReport | UnsetType = UNSET
     claims: tuple[SignedClaim, ...] | UnsetType = UNSET
+    has_left: bool | UnsetType = UNSET
+    """False for a node that is alive or only silent, and unset if this server knows nothing about it."""
 
 
 class StateDigestRequest(GoStruct, frozen=True, gc=False):

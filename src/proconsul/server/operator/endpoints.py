@@ -170,6 +170,13 @@ def operator(
     )
     operator = OperatorEndpoints(context, raft, views, autopilot)
     find_copies = partial(network.witness.respond, lambda: raft.configuration()[0])
+    status = StatusEndpoints(
+        views,
+        describe=gossip.describe,
+        report=standing.report,
+        find_copies=find_copies,
+        has_left=network.witness.has_left,
+    )
     endpoints = [
         Endpoint(methods.OPERATOR_RAFT_GET_CONFIGURATION, Cost.POINT, operator.raft_configuration),
         Endpoint(
@@ -182,7 +189,7 @@ def operator(
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
         Endpoint(methods.OPERATOR_AUTOPILOT_STATE, Cost.POINT, operator.state),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
-        *StatusEndpoints(views, gossip.describe, standing.report, find_copies).endpoints(),
+        *status.endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]

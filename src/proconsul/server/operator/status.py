@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
@@ -96,11 +96,13 @@ class StatusEndpoints:
         describe: Callable[[str], SelfDescription],
         report: Callable[[], Awaitable[StandingReport]],
         find_copies: Callable[[SignedClaim, bool, Call], Awaitable[tuple[SignedClaim, ...]]],
+        has_left: Callable[[str], bool | UnsetType],
     ) -> None:
         self._views = views
         self._describe = describe
         self._report = report
         self._find_copies = find_copies
+        self._has_left = has_left
 
     async def ping(self, _request: Empty | None, _call: Call) -> Empty:
         return Empty()
@@ -120,6 +122,8 @@ class StatusEndpoints:
         if request is not None and request.claim:
             claims = await self._find_copies(request.claim, bool(request.is_relayed), call)
             return replace(stats, claims=claims)
+        if request is not None and request.departure_of:
+            return replace(stats, has_left=self._has_left(request.departure_of))
         return stats
 
     def endpoints(self) -> list[Endpoint]:

@@ -13,9 +13,13 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.cluster.copies.exchange import ClaimExchange
 from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.kubernetes import DEPARTED_MACHINES
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
@@ -90,6 +94,15 @@ class Witness:
                     found += claims or ()
         self._note(claim, found)
         return tuple(found)
+
+    def has_left(self, node: str) -> bool | UnsetType:
+        """Says whether a node has left, by itself or by `force-leave`. Unset means that it is unknown.
+
+        Gossip forgets such a member after a day. The leader's record of a graceful leave lasts longer.
+        """
+        if (member := self._pool.member(node)) is not None:
+            return member.status is MemberStatus.LEFT
+        return self._context.store.metadata.get(DEPARTED_MACHINES, node.lower()).value or UNSET
 
     @contextmanager
     def _slot(self, host: str) -> Iterator[None]:
