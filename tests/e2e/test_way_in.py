@@ -71,7 +71,7 @@ def test_a_shop_returns_after_a_mistake_in_its_file_and_a_power_cut(
 
         hub.until(CALL)
         hub.until(f"{GET}/catalog/node/box?dc=shop1", '"rack": ?"7"')
-        report = hub.until("! proconsul status shop1", "configuration-not-in-force")
+        report = hub.until("! proconsul status -dir own shop1", "configuration-not-in-force")
         assert re.search(f"local.hcl.*not in force.*{error}", " ".join(report.split()))
 
 

@@ -121,10 +121,11 @@ class CopyGuard:
         fence = self._fence
         assert fence is not None
         assert self._data_dir is not None
+        path = self._data_dir / files.FENCE_FILE
         systemd.notify(b"STATUS=Fenced, because this machine is a copy")
         systemd.notify(systemd.READY)  # The boot must go on.
         left_s = 0.0
-        while left_s < LEFT_S and os.path.lexists(self._data_dir / files.FENCE_FILE):
+        while left_s < LEFT_S and await asyncio.to_thread(os.path.lexists, path):
             await asyncio.sleep(FENCED_POLL_S)
             if await self._has_original_changed(fence):
                 return

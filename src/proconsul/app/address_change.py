@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ from msgspec.structs import asdict, replace
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.app.fallback import ConfigFallback
 from proconsul.config import sockaddr
-from proconsul.config.load import load_config
+from proconsul.config.load import Loaded, load_config
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.net.local_addresses import can_bind
@@ -60,7 +60,9 @@ async def wait_for_new_address(config: AgentConfig, fallback: ConfigFallback | N
 
 async def _configured_address(config: AgentConfig, fallback: ConfigFallback | None) -> str:
     """Returns the address that a new start would use, or the present one if that start would fail."""
-    loaders = (partial(load_config, config.argv), *([fallback.load_copy] if fallback else ()))
+    loaders: list[Callable[[], Loaded | None]] = [partial(load_config, config.argv)]
+    if fallback is not None:
+        loaders.append(fallback.load_copy)
     for load in loaders:
         with suppress(ConfigError):  # Without a network, the template yields nothing.
             loaded = await asyncio.to_thread(load)

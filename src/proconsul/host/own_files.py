@@ -33,11 +33,18 @@ def find_fallback(argv: Sequence[str]) -> ConfigFallback | None:
     """Returns None unless these flags of `agent` name only a directory from `setup`.
 
     The copy is in the data directory that `setup` has chosen, since the operator's files may name a wrong
-    one. Raises `ConfigError` and `OSError`.
+    one. Raises `ConfigError`.
     """
     paths = [Path(path) for path in configuration_paths(argv)]
-    if len(paths) != 1 or not (paths[0] / texts.AGENT_FILE).is_file() or not Stamp.read(paths[0]):
+    if len(paths) != 1 or not _is_from_setup(paths[0]):
         return None
     data_dir = merge(read_paths([str(paths[0] / texts.AGENT_FILE)], "", [])).get("data_dir")
     directory = ConfigDirectory(argv, paths[0], is_generated)
     return ConfigFallback(directory, Path(data_dir)) if data_dir else None
+
+
+def _is_from_setup(directory: Path) -> bool:
+    try:
+        return Stamp.read(directory) is not None
+    except OSError:  # The loader of the configuration explains that better.
+        return False

@@ -61,6 +61,7 @@ def observe_system(
 ) -> ObservedSystem:
     """Returns what is known without the agent. `services` are those that were added."""
     address = machine.config.addresses.bind
+    last_good = _last_good(machine)
     return ObservedSystem(
         now_s=time.time(),
         data_dir=Path(machine.config.data_dir),
@@ -70,7 +71,7 @@ def observe_system(
         foreign_listeners=dict(_foreign_listeners(machine)),
         incidents=dict(_incidents(machine)),
         fence=_fence(machine),
-        config_fault=_config_fault(machine),
+        config_fault=last_good.fault if last_good else "",
         agent_unit_state=units.state(texts.AGENT_UNIT) if machine.has_units else "",
         units=list(_units(roles, services)) if machine.has_units else (),
     )
@@ -114,11 +115,10 @@ def _fence(machine: Installed) -> str | None:
     return None
 
 
-def _config_fault(machine: Installed) -> str:
+def _last_good(machine: Installed) -> record.LastGood | None:
     with suppress(OSError), host.as_owner(machine.directory):
-        if last_good := record.read(Path(machine.config.data_dir)):
-            return last_good.fault
-    return ""
+        return record.read(Path(machine.config.data_dir))
+    return None
 
 
 def _units(roles: Sequence[str], services: Sequence[Definition]) -> Iterator[ObservedUnit]:
