@@ -113,7 +113,7 @@ def test_the_image_of_a_client_starts_once_the_original_has_left(tmp_path: Path)
         copy.run(f"cp -a {second.directory}/own . && sed -i '{moves}' own/config/*.hcl")
         copy.commands = {"agent": "-config-dir own/config"}
         copy.start()
-        copy.until("test -e own/data/fenced")
+        copy.until("test $(grep -c 'is fenced' agent.log) = 2")  # The second process waits.
 
         original.stop(signal="TERM")
         server.until("proconsul members", r"c1 +\S+ +left")

@@ -115,7 +115,8 @@ def test_a_passing_fault_of_the_machine_does_not_put_good_files_out_of_force(
 ) -> None:
     s1 = federation["s1"]
     edit(s1, RACK + ("ports { dns = 8601 }" if fault == "new port" else ""))
-    for seconds in (3, 5) if fault == "new port" else range(8, 44, 3):
+    # One of these durations ends just before the attempt that would use the copy.
+    for seconds in (3, 5) if fault == "new port" else range(7, 14):
         s1.power_off()
         before = (s1.data / record.FILE).read_bytes()
         s1.has_address = fault != "network"
