@@ -18,6 +18,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.server.catalog.held_coordinates import HeldCoordinates
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
@@ -40,7 +41,10 @@ SEGMENTS_MAX = SEGMENT_CHARS_MAX = 64
 
 
 class Coordinates:
-    """The network coordinates of the LAN. Updates are collected and committed in batches."""
+    """The network coordinates of the LAN. Updates are collected and committed in batches.
+
+    Those of running agents wait until they matter. Nobody repeats the others, so they join the next batch.
+    """
 
     def __init__(
         self,
@@ -53,6 +57,7 @@ class Coordinates:
         self._wan = gossip.wan if gossip else None
         self._datacenters = datacenters
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
+        self._held = HeldCoordinates(context.store.coordinates)
         self._discarded = 0
         self._scanner = Scanner(context)
         self._round_trips = RoundTrips()
@@ -68,16 +73,28 @@ class Coordinates:
             raise RequestError("incompatible coordinate")
         call.authorizer.require("node:write", request.node)
         key = (go_lower(request.node), request.segment)
+        row = co.NodeCoordinate(request.node, request.segment, request.coord)
         if request.segment:
             self._check_segment(*key)
+        elif self._has_agent(request.node):
+            self._pending.pop(key, None)
+            self._held.hold(row)
+            return Empty()
+        else:
+            self._held.forget(request.node)
         capacity = COORDINATE_BATCH * COORDINATE_BATCHES_MAX
         if key[0] not in self._context.store.tables.nodes:
             capacity //= 2  # invented nodes must not keep real ones out
         if key in self._pending or len(self._pending) < capacity:
-            self._pending[key] = co.NodeCoordinate(request.node, request.segment, request.coord)
+            self._pending[key] = row
         else:
             self._discarded += 1
         return Empty()
+
+    def _has_agent(self, node: str) -> bool:
+        member = self._gossip.lan.member(node) if self._gossip else None
+        is_alive = member is not None and member.status is MemberStatus.ALIVE
+        return is_alive and go_lower(node) in self._context.store.tables.nodes
 
     def _check_segment(self, node: str, segment: str) -> None:
         """Limits the segments of a node, since its coordinates stay until it is deregistered."""
@@ -88,9 +105,12 @@ class Coordinates:
 
     async def flush_forever(self) -> None:
         """Commits the collected updates every few seconds (`coordinate_update_period_s`)."""
+        clock = asyncio.get_running_loop().time
         while True:
             await asyncio.sleep(self._context.config.coordinate_update_period_s)
-            pending = list(self._pending.values())
+            if not self._context.is_leader:
+                self._held.clear()
+            pending = [*self._held.take_due(clock()), *self._pending.values()]
             self._pending = {}
             if self._discarded:
                 log.warning("Discarded coordinate updates: number_discarded=%d", self._discarded)
