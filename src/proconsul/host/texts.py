@@ -299,6 +299,10 @@ TimeoutStopSec=45
 KillMode=mixed
 StateDirectory=proconsul
 StateDirectoryMode=0700
+# In memory, for a file that changes too often for a flash disk
+RuntimeDirectory=proconsul-agent
+RuntimeDirectoryMode=0700
+RuntimeDirectoryPreserve=restart
 # For scheduled snapshots, if it exists
 ReadWritePaths=-/var/backups/proconsul
 LogsDirectory=proconsul

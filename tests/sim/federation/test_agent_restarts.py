@@ -143,6 +143,21 @@ def test_a_check_without_a_result_has_its_last_status_only_after_a_short_stop(
 
 
 @starts_from(server_and_client)
+def test_statuses_resume_after_a_kill_although_their_file_is_old(federation: Federation) -> None:
+    client = client_with_sidecar(federation)
+    client.put("/v1/agent/check/register", {"Name": "app", "TTL": "1h", "Status": "passing"})
+    federation.sleep(2 * AGE_S_MAX)
+    resumed = client.agent._resumption.read()
+    assert resumed.written_s < client.wall() - AGE_S_MAX
+    client.stop("agent")
+    federation.sleep(2)
+    client.start("agent")
+    for _ in range(40):
+        federation.sleep(0.25)
+        assert statuses(federation["s1"], "c1") == {"passing"}
+
+
+@starts_from(server_and_client)
 def test_a_sidecar_from_a_file_keeps_its_port(federation: Federation) -> None:
     client = client_with_sidecar(federation)
     definition = 'service { name = "db" port = 80 connect { sidecar_service {} } }'

@@ -41,6 +41,7 @@ from proconsul.net import tls
 from proconsul.pki import der
 from proconsul.raft.store import DiskFull, LmdbStore
 from proconsul.rpc.forward import Forwarder
+from proconsul.runtime import sign_of_life
 from proconsul.runtime.loops import EventLoop, LoopThread
 from proconsul.server.scheduled_snapshots import worker
 from tests.support.simulation import envoy_tunnels
@@ -350,6 +351,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent, "run", run_agent)
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
+    _replace(patch, sign_of_life, "memory_directory", lambda process: process.host.directory.parent)
     _replace(patch, resumption, "boot_id", lambda process: str(process.host.reboots))
     patch.setattr("proconsul.runtime.systemd.is_supervised", lambda: True)
     patch.setattr("syslog.syslog", _nothing)
