@@ -15,6 +15,9 @@ from typing import ClassVar
 from msgspec import Struct
 
 from proconsul.cluster.retry_join import JoinFunction
+from proconsul.domain.diagnosis import held_certificates
+from proconsul.domain.federation import self_check
+from proconsul.domain.mesh import traffic
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Member, SerfConfig
@@ -85,6 +88,7 @@ def make_pool(
         merge=merge,
         separates_clusters=settings.separates_clusters,
         coordinates=settings.coordinates,
+        polls=frozenset((self_check.QUERY, traffic.QUERY, held_certificates.QUERY)),
         save_keyring=save,
     )
     return GossipPool(

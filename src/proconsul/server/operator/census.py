@@ -52,10 +52,9 @@ class CertificateCensus:
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         clock = asyncio.get_running_loop().time
         deadline = clock() + ALL_PAGES_S
+        params = QueryParams(timeout_s=PAGE_S, is_local=self._lan.alive_count() == 1)
         for number in range(PAGES_MAX):
-            result = await self._lan.query(
-                held.QUERY, bytes([number]), QueryParams(timeout_s=PAGE_S), enough=expected
-            )
+            result = await self._lan.query(held.QUERY, bytes([number]), params, enough=expected)
             expected = len(result.responses)
             most = _add_pages(result.responses, pages)
             if number + 1 >= most or clock() > deadline:

@@ -100,7 +100,8 @@ async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, S
     for _ in range(ATTEMPTS):
         if all(node in checks and checks[node].rpc_error != TOO_SLOW for node in nodes):
             break
-        result = await lan.query(QUERY, b"", QueryParams(timeout_s=QUERY_S), enough=responders)
+        params = QueryParams(timeout_s=QUERY_S, is_local=lan.alive_count() == 1)
+        result = await lan.query(QUERY, b"", params, enough=responders)
         for node, data in result.responses.items():
             with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as silent
                 check = msgspec.msgpack.decode(data, type=prepared(SelfCheck))

@@ -66,6 +66,9 @@ class SerfConfig(Struct, frozen=True, kw_only=True):
     coordinates: bool = True
     snapshot: bool = False
     """True to emit `SnapshotAppend`."""
+    polls: frozenset[str] = frozenset()
+    """The names of frequent queries that change nothing. The snapshot exists to keep a restarted node from
+    handling a query again, so it need not record these."""
 
     separates_clusters: bool = False
     """True to refuse members whose tags name another cluster."""

@@ -153,7 +153,7 @@ class SerfNode:
                 ]
             case UserEvent():
                 line = snapshot.event_seen(output.ltime)
-            case QueryEvent():
+            case QueryEvent() if output.name not in self.config.polls:
                 line = snapshot.query_seen(output.ltime)
             case _:
                 pass
