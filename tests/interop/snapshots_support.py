@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
-from tests.interop.acl_support import call_json, cli
+from tests.interop.acl_support import call, call_json, cli
 from tests.interop.agent_support import OURS, AgentProcess, until
 
 
@@ -18,6 +19,12 @@ def next_good(agent: AgentProcess, after: Any = None) -> Any:
     """Waits for a good snapshot with a higher index than `after`."""
     index = after["Index"] if after else 0
     return until(lambda: (last := report(agent)["Last"])["Index"] > index and last, step=0.2)
+
+
+def keep_changing(agent: AgentProcess) -> bool:
+    """Writes a key, because an unchanged state gets only one snapshot a day. Returns True."""
+    call(agent, "PUT", "/v1/kv/changing", str(time.time()))
+    return True
 
 
 def reload(agent: AgentProcess, **blocks: Any) -> None:

@@ -18,7 +18,14 @@ from tests.e2e.console_browser import Console, chromium
 from tests.interop.acl_support import cli
 from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until
 from tests.interop.quorum_support import Cluster, insist
-from tests.interop.snapshots_support import listed, next_good, reload, report, snapshot
+from tests.interop.snapshots_support import (
+    keep_changing,
+    listed,
+    next_good,
+    reload,
+    report,
+    snapshot,
+)
 from tests.support.s3_support import s3_server
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
@@ -83,7 +90,7 @@ def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -
             assert listed(victims[0]) == [first["Location"], second["Location"]]
         for server in cluster.servers:
             reload(server, snapshot={"retain": 1, "interval": "2s"})
-        until(lambda: not Path(first["Location"]).exists())
+        until(lambda: keep_changing(client) and not Path(first["Location"]).exists())
 
 
 def test_the_console_shows_missing_failing_and_good_snapshots(tmp_path: Path) -> None:
@@ -108,7 +115,9 @@ def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Pa
         cluster = Cluster(agents, "too", snapshot_agent={"snapshot": {"interval": "3s"}})
         cluster.led_by(ours=True)
         theirs, ours, _ = cluster.servers
-        last = next_good(ours, next_good(ours))
+        first = next_good(ours)
+        insist(ours, "/v1/kv/before", "1")
+        last = next_good(ours, first)
         assert "while s0 leads" in cli(ours, OURS, "snapshot", "status")[2]
         assert theirs.cli(THEIRS, "snapshot", "restore", last["Location"])[0] == 0
         insist(theirs, "/v1/kv/after", "1")
@@ -125,11 +134,13 @@ def test_a_frozen_store_delays_neither_writes_nor_a_stop(tmp_path: Path) -> None
         # The S3 client gives up by itself after 20 to 60 s, depending on the size of socket buffers.
         reload(server, snapshot={"interval": "2s", "timeout": "15s"})
         s3.process.send_signal(signal.SIGSTOP)
+        keep_changing(server)
         until(lambda: "did not finish within 15s" in report(server)["Reason"], 240, step=1)
         assert server.put("/v1/kv/a", "1")
         s3.process.send_signal(signal.SIGCONT)
         until(lambda: not report(server)["Failures"], step=1)
         s3.process.send_signal(signal.SIGSTOP)
+        keep_changing(server)
         time.sleep(8)
         began = time.monotonic()
         server.stop(signal.SIGTERM)
@@ -155,6 +166,7 @@ def test_a_full_disk_is_reported_until_it_has_space(tmp_path: Path, full: str) -
             first = next_good(server)
 
             def fails() -> bool:
+                keep_changing(server)
                 with pytest.raises(OSError, match="No space"), filler.open("ab") as file:
                     file.write(bytes(25 << 20))
                 return "No space" in report(server)["Reason"]

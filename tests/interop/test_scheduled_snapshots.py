@@ -9,7 +9,14 @@ import pytest
 
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json, cli
 from tests.interop.agent_support import OURS, Agents, until
-from tests.interop.snapshots_support import listed, next_good, reload, report, snapshot
+from tests.interop.snapshots_support import (
+    keep_changing,
+    listed,
+    next_good,
+    reload,
+    report,
+    snapshot,
+)
 from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
 from tests.support.s3_support import BUCKET, KEY_ID, SECRET, s3_server
 
@@ -40,7 +47,8 @@ def test_a_lost_datacenter_is_restored_from_s3(
 
         reload(old, aws_storage=s3.settings, snapshot={"interval": "1s", "retain": 2})
         first = next_good(old)
-        until(lambda: first["Location"].split("/", 3)[3] not in s3.objects(), step=0.2)
+        oldest = first["Location"].split("/", 3)[3]
+        until(lambda: keep_changing(old) and oldest not in s3.objects(), step=0.2)
         shown = problem + old.log() + call(old, "GET", "/v1/agent/self")[2]
         assert not [text for text in (KEY_ID, SECRET) if text in shown]
         old.stop()

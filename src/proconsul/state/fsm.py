@@ -41,6 +41,7 @@ from proconsul.state import (
     kv,
     peerings,
     prepared_queries,
+    records,
     restore,
     sessions,
     shared_keys,
@@ -105,6 +106,8 @@ class Fsm:
                 if (parts := self._chunker.add_part(body, request, term)) is None:
                     return None
                 request = [decode_command(number, part) for part in parts]
+            if number != MessageType.COORDINATE_BATCH_UPDATE:
+                self._written.data_changes += not records.is_about_snapshots(request)
             result = self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
             return error

@@ -7,6 +7,7 @@ them. Portable records therefore travel in that message. Subsystems see only a `
 from __future__ import annotations
 
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.operator.scheduled_snapshots import PROTECTION_RECORD, SCHEDULE_RECORD
 from proconsul.domain.system_metadata import PORTABLE_PREFIX, SystemMetadataEntry
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -16,6 +17,13 @@ def command(key: str, value: str) -> ca.CARequest:
     """Returns the command that writes a record. An empty value deletes it."""
     op = ca.CA_SET_PROVIDER_STATE if value else ca.CA_DELETE_PROVIDER_STATE
     return ca.CARequest(op=op, provider_state=message(key, value))
+
+
+def is_about_snapshots(request: object) -> bool:
+    """Returns True for a command that only notes the outcome of a scheduled snapshot."""
+    state = request.provider_state if isinstance(request, ca.CARequest) else None
+    keys = (PORTABLE_PREFIX + SCHEDULE_RECORD, PORTABLE_PREFIX + PROTECTION_RECORD)
+    return state is not None and state.id in keys
 
 
 def message(key: str, value: str) -> ca.CAConsulProviderState:

@@ -50,6 +50,8 @@ class Store:
         """Called with keys that lost their lock with a session, and for how many ns to wait."""
         self.restored_index = 0
         """The highest index of the last snapshot that was loaded."""
+        self.data_changes = 0
+        """Counts restores and commands in this process, except for coordinates and notes about snapshots."""
         tables = self._current
         watches = self._watches
         self.catalog = CatalogQueries(tables, CatalogWatches(watches))
@@ -153,6 +155,7 @@ class Store:
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
+        self.data_changes += 1
         self.restored_index = self.last_index()
         self._watches.take_local_indexes(tables.index)
         self._watches.fire_all()

@@ -58,7 +58,8 @@ def status(parsed: Parsed) -> int:
     ]
     if last:
         age = format_duration(report.age_seconds or 0)
-        rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
+        rows.append(("Taken", f"{last.time} by {last.node}"))
+        rows.append(("Up to date", f"{age} ago"))
     out_result(parsed, to_builtins(report), columnize(rows))
     problems = [
         (cause, text)

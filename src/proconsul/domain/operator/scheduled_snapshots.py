@@ -10,6 +10,8 @@ from proconsul.domain.base import ReportRecord
 
 S3_SCHEME = "s3://"
 DIGEST_CHARS = 8
+SCHEDULE_RECORD = "scheduled-snapshots"
+PROTECTION_RECORD = "snapshot-protection"
 _TIME = "%Y%m%dT%H%M%SZ"
 _NAME = re.compile(
     r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap(\.age)?"
@@ -85,6 +87,7 @@ class SnapshotsReport(ReportRecord, frozen=True):
     retain: int
     last: SavedSnapshot | None = None
     age_seconds: int | None = None
+    """The time since `last` was taken, or since the leader last found the state unchanged."""
     failures: int = 0
     """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
     reason: str = ""

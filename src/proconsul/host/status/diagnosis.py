@@ -169,7 +169,7 @@ def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
     directory = report.last.location.rpartition("/")[0]
     return StatusRow(
         "Snapshot",
-        f"{age} ago, in {directory} on {report.last.node}{reason}",
+        f"up to date {age} ago, in {directory} on {report.last.node}{reason}",
         finding,
         is_tolerated=finding is not None and finding.cause is UNENCRYPTED,
     )

@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import (
+    PROTECTION_RECORD,
+    SCHEDULE_RECORD,
     SavedSnapshot,
     SnapshotProtection,
     SnapshotsReport,
@@ -35,6 +37,8 @@ CHECK_S = 5.0
 RETRY_S_MIN = 10.0
 RETRY_S_MAX = 300.0
 CLOCK_SKEW_S = 60.0
+UNCHANGED_S_MAX = 86400.0
+"""An unchanged state is saved this often, since its last file may get lost or damaged."""
 
 
 class ScheduleState(Struct, frozen=True):
@@ -44,7 +48,7 @@ class ScheduleState(Struct, frozen=True):
     servers: frozenset[str] = frozenset()
     """The IDs in Raft. If none is there now, the row came with a snapshot of another cluster."""
     taken_s: float = 0.0
-    """The Unix time of `last`, or 0."""
+    """The latest Unix time at which `last` was known to have the present state, or 0."""
     last: SavedSnapshot | None = None
     is_restored: bool = False
     """True if the state was replaced after `last`."""
@@ -67,9 +71,18 @@ class ScheduleState(Struct, frozen=True):
         return max(self.taken_s + schedule.interval_s - now_s, 0.0)
 
 
-SCHEDULE_STATE = Record("scheduled-snapshots", ScheduleState, is_portable=True)
+class _OwnSnapshot(Struct, frozen=True):
+    """The last snapshot that this process has taken, and what it was made from."""
+
+    saved: SavedSnapshot
+    schedule: SnapshotSchedule
+    data_changes: int
+    taken_s: float
+
+
+SCHEDULE_STATE = Record(SCHEDULE_RECORD, ScheduleState, is_portable=True)
 """It is portable, because backups matter most during a migration from Consul."""
-PROTECTION = Record("snapshot-protection", SnapshotProtection, is_portable=True)
+PROTECTION = Record(PROTECTION_RECORD, SnapshotProtection, is_portable=True)
 """It is separate, because a new field of `SCHEDULE_STATE` could not be written beside Consul."""
 
 
@@ -88,6 +101,7 @@ class ScheduledSnapshots:
         self._protection = SnapshotProtection()
         self._term = ""
 
+        self._own: _OwnSnapshot | None = None
         self._restores = 0
         self._retry_at = 0.0
         """On the event loop's clock."""
@@ -186,11 +200,27 @@ class ScheduledSnapshots:
             wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
+            elif self._is_last_current(schedule):
+                self._state = replace(self._state, taken_s=self._now_s())
             elif not await self._attempt(schedule) and schedule is self._schedule:
                 backoff = Backoff(
                     RETRY_S_MIN, RETRY_S_MAX, jitter=0, failures=self._state.failures - 1
                 )
                 self._retry_at = clock() + min(backoff.delay_s(), schedule.interval_s)
+
+    def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
+        """Returns True if another snapshot would add nothing.
+
+        That needs a snapshot of this process with the same settings, which is less than a day old, and no
+        change since then. After a restart, an election or a failure, the next one that is due is taken.
+        """
+        own = self._own
+        state = self._state
+        if own is None or own.saved != state.last or state.failures or state.is_restored:
+            return False
+        is_recent = 0 <= self._now_s() - own.taken_s < UNCHANGED_S_MAX
+        is_unchanged = own.data_changes == self._context.store.data_changes
+        return is_recent and is_unchanged and own.schedule == schedule
 
     async def _replicate(self) -> None:
         series = self._state.series or self._context.rng.randbytes(4).hex()
@@ -208,6 +238,7 @@ class ScheduledSnapshots:
     async def _attempt(self, schedule: SnapshotSchedule) -> bool:
         """Takes a snapshot, and records the outcome. Returns True if it was stored and verified."""
         taken_s = self._now_s()
+        data_changes = self._context.store.data_changes
         node = self._context.config.identity.node_name
         index, result = await self._take(schedule, taken_s)
         state = replace(self._state, failures=0, reason="", remedy="")
@@ -220,6 +251,7 @@ class ScheduledSnapshots:
                 index=index,
                 size_bytes=result.size,
             )
+            self._own = _OwnSnapshot(last, schedule, data_changes, taken_s)
             self._protection = SnapshotProtection()
             if schedule.encrypt_to or result.is_on_network_mount:
                 self._protection = SnapshotProtection(

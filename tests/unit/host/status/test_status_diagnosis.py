@@ -265,4 +265,5 @@ def test_plain_snapshots_are_a_warning_that_hides_no_failure() -> None:
 def test_the_last_snapshot_is_not_said_to_be_in_a_new_store_that_has_none() -> None:
     report = SnapshotsReport("s3://b", 3600, 30, SavedSnapshot("/backups/file", "s1", "", 1, 1))
     rows = diagnose(replace(HEALTHY, snapshots=Overview("dc2", snapshots=report)))
-    assert [row.state for row in rows if row.subject == "Snapshot"] == ["0s ago, in /backups on s1"]
+    states = [row.state for row in rows if row.subject == "Snapshot"]
+    assert states == ["up to date 0s ago, in /backups on s1"]
