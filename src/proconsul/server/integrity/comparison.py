@@ -38,6 +38,8 @@ from proconsul.wire.raft import Suffrage
 log = logging.getLogger("proconsul.server")
 
 INTERVAL_S = 300.0
+IDLE_FACTOR = 12
+"""The interval is this many times as long while the state is the one that was last found equal."""
 TICK_S = 10.0
 POLL_S = 2.0
 POLLS_MAX = 60
@@ -80,7 +82,9 @@ class ReplicaComparison:
         self._quarantine = Quarantine(context, raft, standing)
         self._clock = asyncio.get_running_loop().time
         self.due_at = self._clock() + INTERVAL_S
-        """When this server proposes the next checkpoint if it leads."""
+        """When this server proposes the next checkpoint if it leads, unless the state is unchanged."""
+        self._checkpoint = (-1, 0)
+        """The index of the last checkpoint, and the store's `data_changes` at that index."""
         self.verified_index = 0
         """The last checkpoint at which this server's state equalled that of a quorum."""
         self._digests: dict[str, Digests] = {}
@@ -105,11 +109,15 @@ class ReplicaComparison:
             await asyncio.sleep(TICK_S)
             try:
                 context.integrity.keep_differences(self._members())
-                if context.is_leader and self._clock() >= self.due_at and self._peers():
+                if context.is_leader and self._is_due() and self._peers():
                     data = CHECKPOINT + context.rng.randbytes(32)
                     await self._raft.barrier(self._clock() + APPLY_S, data)
             except ProconsulError as error:
                 log.debug("failed to propose a checkpoint: %s", error)
+
+    def _is_due(self) -> bool:
+        is_idle = self._checkpoint == (self.verified_index, self._context.store.data_changes)
+        return self._clock() >= self.due_at + is_idle * (IDLE_FACTOR - 1) * INTERVAL_S
 
     def _members(self) -> set[str]:
         return {peer.id for peer in self._raft.configuration()[0].servers}
@@ -126,6 +134,7 @@ class ReplicaComparison:
         if not (data.startswith(CHECKPOINT) and is_current) or self._context.is_stopping:
             return
         self.due_at = self._clock() + INTERVAL_S
+        self._checkpoint = index, self._context.store.data_changes
         if self._task is not None:
             self._task.cancel()
         steps = digest(self._context.store.tables, data)

@@ -61,7 +61,11 @@ class HistoryKeeper:
                     self._note_gap(name)
                 self.copies.recorded = self._recording.current
                 await self.store.save()
-                await asyncio.sleep(LOOK_S)
+                try:
+                    await asyncio.sleep(LOOK_S)
+                except asyncio.CancelledError:
+                    await self.store.save(is_stopping=True)
+                    raise
 
     async def _look(self) -> dict[str, Look]:
         context = self._context

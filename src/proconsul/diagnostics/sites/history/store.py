@@ -1,7 +1,8 @@
 """One server's histories, in memory and in its data directory. They are not in Raft.
 
 Each site has a settled part, whose file is written when a finding begins or ends, and a current part, which
-only grows longer. The current parts of all sites are the mark, which is written every five minutes.
+only grows longer. The current parts of all sites are the mark. It is written every five minutes after a
+change, and less often the longer nothing happens, so that an idle server spares its disk (ADR 95).
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from proconsul.domain.diagnosis.history import SiteHistory, merge, trim
 from proconsul.federation.status.history.files import HistoryFile
 
 MARK_S = 300.0
+MARK_S_MAX = 1800.0
+"""Each pause is as long as the quiet time before it: 5, 10, 20, 40, 70 and 100 minutes after a change."""
 FORMER_SITES_MAX = 64
 """How many sites keep their history after they have left the federation."""
 
@@ -31,6 +34,7 @@ class HistoryStore:
         self._files: dict[str, HistoryFile[SiteHistory]] = {}
         self._mark = HistoryFile(data_dir, "mark.json", list[SiteHistory])
         self._marked_at = self._clock()
+        self._changed_at = self._clock()
         self.settled: dict[str, SiteHistory] = {}
         self.current: dict[str, SiteHistory] = {}
         self.version = 0
@@ -50,6 +54,7 @@ class HistoryStore:
         after = trim(merge(before or parts[0], *parts))
         if after != before:
             self.settled[name] = after
+            self._changed_at = self._clock()
             self.version += 1
             self.versions[name] = self.version
             self._file(name).is_outdated = True
@@ -75,11 +80,12 @@ class HistoryStore:
         for current in await self._mark.load() or ():
             self.extend(current)
 
-    async def save(self) -> None:
-        """Writes the files that have changed, and the mark if it is due."""
+    async def save(self, *, is_stopping: bool = False) -> None:
+        """Writes the files that have changed, and the mark if it is due or the server stops."""
         for name, file in list(self._files.items()):
             await file.save(self.settled[name])
-        if self._clock() - self._marked_at >= MARK_S:
+        pause_s = min(max(self._marked_at - self._changed_at, MARK_S), MARK_S_MAX)
+        if is_stopping or self._clock() - self._marked_at >= pause_s:
             self._marked_at = self._clock()
             # A site whose file lacks a finding must not be marked as observed.
             saved = (row for row in self.current.values() if not self._file(row.name).is_outdated)
