@@ -26,6 +26,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
@@ -37,6 +38,8 @@ T = TypeVar("T")
 
 TOKENS_MAX = 10_240
 ROWS_MAX = 1024
+UNUSED_S = 7 * 86400.0
+"""How long a row is kept after its last use. It is long, because `extend-cache` needs it in an outage."""
 TTL_FRACTION = 20
 """While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
 INDEX_WITHOUT_TOKENS = 1
@@ -99,6 +102,7 @@ class RowCache(Generic[T]):
         self._entries: dict[str, _CacheEntry[T]] = {}
         self._absent: dict[str, _CacheEntry[T]] = {}
         """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
+        self._sweeper = Sweeper(self._remove_unused)
         self.expired_at = -math.inf
         """Responses up to this time are used only while the servers are unreachable."""
 
@@ -114,6 +118,16 @@ class RowCache(Generic[T]):
         responses[key] = _CacheEntry(value, self._monotonic())
         if len(responses) > self._rows_max:
             del responses[next(iter(responses))]
+        self._sweeper.schedule()
+
+    def _remove_unused(self) -> None:
+        """Each use after the TTL stores a row again, also in an outage. So the oldest ones come first."""
+        oldest = self._monotonic() - self.ttl_s - UNUSED_S
+        for responses in (self._entries, self._absent):
+            while responses and responses[key := next(iter(responses))].at < oldest:
+                del responses[key]
+            if responses:
+                self._sweeper.schedule()
 
     def forget(self, key: str) -> None:
         self._entries.pop(key, None)

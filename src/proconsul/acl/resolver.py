@@ -22,6 +22,7 @@ from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.enrolment.token_owners import InstanceAuthorizer, confined_to
 from proconsul.rpc.token_watches import TokenWatches
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.runtime.workers import compute
 from proconsul.settings.acl import AclSettings
 from proconsul.util.defaults import ANONYMOUS_SECRET
@@ -70,6 +71,7 @@ class TokenResolver:
         self._authorizers: dict[Hashable, Authorizer] = {}
         self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
         """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
+        self._sweeper = Sweeper(self._clear_caches)
         self.watches = TokenWatches(self.resolve)
 
     # -- authorizers -----------------------------------------------------------------------
@@ -219,6 +221,13 @@ class TokenResolver:
         if len(self._known) >= ENTRIES_MAX:
             self._known.clear()
         self._known[secret] = found, until
+        self._sweeper.schedule()
+
+    def _clear_caches(self) -> None:
+        """Frees the memory of unused tokens and rules. No permission changes, so it ends no query."""
+        self._known.clear()
+        self._authorizers.clear()
+        self._parse.cache_clear()
 
     def _follow(self) -> int:
         """Learn of the next change of the rows. Returns how often they changed so far."""
@@ -263,6 +272,7 @@ class TokenResolver:
                 if len(self._authorizers) >= POLICIES_MAX:
                     self._authorizers.clear()
                 self._in_use[key] = self._authorizers[key] = found
+                self._sweeper.schedule()
         return found
 
     def _confine(self, granted: Authorizer, token: ACLToken, datacenter: str) -> Authorizer:

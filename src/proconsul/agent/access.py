@@ -29,6 +29,7 @@ from proconsul.domain.errors import (
     PermissionDeniedError,
     RootDeniedError,
 )
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -61,7 +62,9 @@ class AgentAccess:
         self._tokens = tokens
         self._local = local
         self._master = agent_master(node)
-        self._valid: set[str] = set()
+        self._valid: dict[str, bool] = {}
+        """The tokens that have existed, and whether each was used since the last sweep."""
+        self._sweeper = Sweeper(self._forget_unused)
 
     async def authorizer(self, token: str) -> Authorizer:
         """The permissions of a token. Raises `AclNotFoundError`, `RootDeniedError` and others."""
@@ -88,6 +91,7 @@ class AgentAccess:
         This does not wait. If the servers have to be asked, it returns False until they have answered.
         """
         if token in self._valid:
+            self._valid[token] = True
             return True
         try:
             if len(token) > TOKEN_CHARS_MAX or self.known(token) is None:
@@ -96,8 +100,14 @@ class AgentAccess:
             return False
         if len(self._valid) >= ENTRIES_MAX:
             self._valid.clear()
-        self._valid.add(token)
+        self._valid[token] = True
+        self._sweeper.schedule()
         return True
+
+    def _forget_unused(self) -> None:
+        self._valid = {token: False for token, is_used in self._valid.items() if is_used}
+        if self._valid:
+            self._sweeper.schedule()
 
     async def try_authorizer(self, token: str) -> Authorizer | None:
         """Returns the present permissions of a token, or None if it cannot be resolved."""

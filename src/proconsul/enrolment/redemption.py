@@ -71,6 +71,7 @@ class Redemption:
             partial(TokenBucket, BRANCH_ATTEMPTS_PER_S, BRANCH_ATTEMPTS_BURST)
         )
         """The rate by branch. Repeating an enrolment costs no use of the invitation, but causes writes."""
+        context.membership.forget_removed_in(self._attempts)
 
     async def redeem(self, request: inv.RedeemRequest, call: Call) -> Enrolment:
         """Enrols a machine. Raises `EnrolmentRefusedError`, or `DomainError` if it should try again."""

@@ -11,11 +11,13 @@ import mmap
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from itertools import islice
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.recording import MetricsRecording
 
@@ -26,10 +28,10 @@ ENTRY_COST_BYTES = 1536
 ENTRY_FRACTION = 32
 """An entry may use the memory divided by this number. A larger one would evict too many others."""
 IDLE_S = 600.0
-"""A new entry replaces those that were unused for this long, even if the cache is not full. Otherwise, reads
-of deleted services and keys would make the process grow for days."""
-IDLE_REMOVALS_MAX = 4
-"""How many idle entries one new entry replaces. Freeing all of them would block the event loop."""
+"""Entries that were unused for this long are removed, even if the cache is not full. Otherwise, reads of
+deleted services and keys would make the process grow for days."""
+IDLE_REMOVALS_MAX = 256
+"""How many idle entries are removed in one step. Freeing all of them would block the event loop."""
 SLOTS = 1 << 20
 """How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
 
@@ -56,6 +58,7 @@ class ValidatedCache(Generic[V]):
         self._monotonic = monotonic
         self._labels = (("cache", name),)
         self._metrics = metrics
+        self._sweeper = Sweeper(self._remove_idle)
         self._bytes = 0
         self._bytes_max = bytes_max
         self._entries: OrderedDict[Hashable, CachedRead[V]] = OrderedDict()
@@ -96,17 +99,22 @@ class ValidatedCache(Generic[V]):
         if (size := size + ENTRY_COST_BYTES) * ENTRY_FRACTION > self._bytes_max:
             return
         counted = self._recordings.setdefault((*counted.counters, *counted.timers), counted)
-        now = self._monotonic()
-        self._entries[key] = CachedRead(value, counted, size, now)
+        self._entries[key] = CachedRead(value, counted, size, self._monotonic())
         self._bytes += size
-        for _ in range(IDLE_REMOVALS_MAX):
-            oldest_key, oldest = next(iter(self._entries.items()))
-            if now - oldest.used_at < IDLE_S:
-                break
-            self.discard(oldest_key)
+        self._sweeper.schedule()
         while self._bytes > self._bytes_max:
             self.discard(next(iter(self._entries)))
             self._metrics.incr("consul.read_cache.evicted", 1, self._labels)
+
+    def _remove_idle(self) -> None:
+        now = self._monotonic()
+        for key, entry in list(islice(self._entries.items(), IDLE_REMOVALS_MAX)):
+            if now - entry.used_at < IDLE_S:
+                self._sweeper.schedule()
+                return
+            self.discard(key)
+        if self._entries:
+            self._sweeper.schedule(0)
 
     def discard(self, key: Hashable) -> None:
         """Removes an entry, if there is one."""

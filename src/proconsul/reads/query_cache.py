@@ -19,6 +19,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.options import QueryOptions
 from proconsul.rpc.table import ResultT
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -43,6 +44,7 @@ class QueryCache:
         self._flights: dict[
             tuple[str, Authorizer, bool, bytes], SingleFlight[QueryResult[Any]]
         ] = {}
+        self._sweeper = Sweeper(self._clear)
         self._rows = 0
 
     def __len__(self) -> int:
@@ -63,6 +65,7 @@ class QueryCache:
             flight = SingleFlight.of_steps(partial(self._evaluate, query, acl))
             if len(encoded) <= REQUEST_BYTES_MAX:
                 self._flights[key] = flight
+                self._sweeper.schedule()
         return flight
 
     def _clear(self) -> None:

@@ -8,6 +8,7 @@ intentions and ACLs need this only where `federation.sync` cannot run.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from array import array
 from collections import OrderedDict
@@ -20,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import MsgspecError, msgpack
 from msgspec.structs import replace
 
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
 
@@ -34,6 +36,8 @@ INLINE_BYTES_MAX = 256 << 10
 CHUNK_BYTES_MIN = 64
 CACHE_BYTES_MAX = 16 << 20
 """The limit for the signatures that a server remembers."""
+UNUSED_S = 3600.0
+"""How long a signature is kept. An idle caller gets the same response at least every ten minutes."""
 
 _BOUNDARY = re.compile(rb"ModifyIndex|-----BEGIN")
 """Each row or certificate has one of these, so an insertion moves no other boundary."""
@@ -60,6 +64,8 @@ class DeltaEncoder:
 
     def __init__(self) -> None:
         self._signatures: OrderedDict[tuple[str, str], _Signature] = OrderedDict()
+        self._sent_at: dict[tuple[str, str], float] = {}
+        self._sweeper = Sweeper(self._evict)
         self._size = 0
 
     async def encode(self, response: list[bytes], base: str, branch: str) -> list[bytes]:
@@ -79,8 +85,18 @@ class DeltaEncoder:
         if self._signatures.pop(key, None) is None:
             self._size += signature.size
         self._signatures[key] = signature
-        while self._size > CACHE_BYTES_MAX:
-            self._size -= self._signatures.popitem(last=False)[1].size
+        self._sent_at[key] = asyncio.get_running_loop().time()
+        self._evict()
+
+    def _evict(self) -> None:
+        oldest = asyncio.get_running_loop().time() - UNUSED_S
+        while self._signatures:
+            key = next(iter(self._signatures))
+            if self._size <= CACHE_BYTES_MAX and self._sent_at[key] > oldest:
+                self._sweeper.schedule()
+                return
+            self._size -= self._signatures.pop(key).size
+            del self._sent_at[key]
 
 
 class DeltaDecoder:

@@ -18,6 +18,7 @@ from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.scheduler import FairSemaphore, queue_steps
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
@@ -83,6 +84,7 @@ class Encoder:
         self._cache_s = cache_s
         self._entries = OrderedDict[Hashable, _Entry]()
         """The least recently used entry is first."""
+        self._sweeper = Sweeper(self._clear)
         self._cached = ByteBudget[Hashable](CACHE_BYTES_MAX)
         self._rows = ByteBudget[Hashable](ROWS_MAX * ROW_BYTES)
         self._encoding = ByteBudget[Hashable](ENCODING_BYTES_MAX)
@@ -140,10 +142,15 @@ class Encoder:
         self._evict(key)
         self._entries[key] = entry
         self._cached.set(key, size)
+        self._sweeper.schedule()
         if size and self._cache_s < math.inf:
             asyncio.get_running_loop().call_later(self._cache_s, self._evict, key)
         while len(self._entries) > CACHE_ENTRIES_MAX or self._cached.total > self._cached.limit:
             self._evict(next(iter(self._entries)))
+
+    def _clear(self) -> None:
+        for key in list(self._entries):
+            self._evict(key)
 
     def _evict(self, key: Hashable) -> None:
         self._entries.pop(key, None)

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from proconsul.cluster import membership_file
 from proconsul.cluster.peer_admission import PeerAdmission
@@ -62,6 +62,7 @@ class MembershipTracker:
         self._stored = StoredMembership(context)
         self._committing = asyncio.Lock()
         self._ledger = TokenLedger(self.current, self._identity.datacenter)
+        self._site_tables: list[dict[str, Any]] = []
 
     @property
     def roles(self) -> Roles:
@@ -95,6 +96,19 @@ class MembershipTracker:
         if not record.roles.confined:
             return ""
         return PeerAdmission(record, self._identity).branch_of(peer)
+
+    def forget_removed_in(self, *tables: dict[str, Any]) -> None:
+        """Deletes removed datacenters from these dictionaries whenever the record changes.
+
+        The keys are the names of datacenters or of holders. The dictionaries are kept for ever.
+        """
+        self._site_tables += tables
+
+    def _forget_removed(self) -> None:
+        removed = self.roles.removed
+        for table in self._site_tables if removed else ():
+            for key in [key for key in table if key.partition(".")[0] in removed]:
+                del table[key]
 
     def refresh(self) -> Membership:
         """Returns the record, including all that this server has applied from its log."""
@@ -132,6 +146,7 @@ class MembershipTracker:
             self.logged_changes += 1
         previous = self._identity.primary_datacenter
         self.on_change(before, merged)
+        self._forget_removed()
         latest = self.roles.latest
         primary = self.roles.primary(self.configured_primary)
         if latest != before.roles.latest or primary != self._identity.primary_datacenter:

@@ -25,6 +25,9 @@ def create_forwarder(
     """Returns the receiver of all RPCs of a server."""
     config = context.config
     identity = config.identity
+    own_name = server_name(identity.datacenter, identity.domain)
+    branches = BranchLimits(context.metrics, own_name, context.membership.branch_of)
+    context.membership.forget_removed_in(branches.quotas)
     return Forwarder(
         config=ForwardConfig(
             datacenter=identity.datacenter,
@@ -46,11 +49,7 @@ def create_forwarder(
         check_write=cluster.routes.check_write,
         accessor=cluster.acl.accessor,
         shield=context.shield,
-        branches=BranchLimits(
-            context.metrics,
-            server_name(identity.datacenter, identity.domain),
-            context.membership.branch_of,
-        ),
+        branches=branches,
         is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
         gate=federation.gate,

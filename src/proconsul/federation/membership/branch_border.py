@@ -56,6 +56,9 @@ class BranchBorder:
         )
         self._bytes = defaultdict[str, TokenBucket](lambda: TokenBucket(BYTES_PER_S, BYTES_BURST))
         self._warnings = LogDeduplicator()
+        membership.forget_removed_in(
+            self._batches, self._root_changes, self._withdrawals, self._bytes
+        )
 
     def admit(self, branch: str, size: int) -> None:
         """Counts bytes from an authenticated branch. Raises `DomainError` above its rate."""

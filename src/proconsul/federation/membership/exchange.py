@@ -86,6 +86,7 @@ class MembershipExchange:
         self._with_other_key: set[str] = set()
         self._dialled_at: dict[str, float] = {}
         """By datacenter: the loop's time at which it last opened a connection to us."""
+        context.membership.forget_removed_in(self.exchanged_at, self._dialled_at)
 
     def has_called_since(self, datacenter: str, pinged_at: float) -> bool:
         """Returns True if a datacenter still calls, although it last answered a ping at that loop time."""

@@ -38,6 +38,7 @@ class Interests:
         self._related: tuple[str, ...] = ()
         self._wanted: dict[str, frozenset[str]] = {}
         self._known: dict[str, frozenset[str]] = {}
+        context.membership.forget_removed_in(self._wanted, self._known)
 
     def own(self) -> Interest | None:
         """Returns our report, or None in a full member."""

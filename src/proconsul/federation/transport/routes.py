@@ -166,6 +166,7 @@ class RouteMonitor:
         }
         self._settling = dropped | repaired
         self._detours = {name: self._detours[name] for name in names & self._detours.keys()}
+        self._probed_at = {name: self._probed_at[name] for name in names & self._probed_at.keys()}
         context.metrics.forget_gauges(("consul.federation.detour",), with_labels=True)
         self._report(topology)
 
@@ -182,7 +183,7 @@ class RouteMonitor:
         for (name, _), hop in self._hops.items():
             is_settled = hop in topology.next_hops(here, name)[:1] if hop else name in distant
             pause_s = SPOKE_INTERVAL_S if {here, name}.intersection(topology.spokes) else 0
-            if not is_settled and now >= self._probed_at[name] + pause_s:
+            if not is_settled and now >= self._probed_at.get(name, 0) + pause_s:
                 due.add(name)
         self._probed_at.update(dict.fromkeys(due, now))
         return due

@@ -20,6 +20,7 @@ from proconsul.interfaces.dns.reply import DnsReply
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_pool import SrvPool, srv_pool
 from proconsul.rpc.dependencies import Dependencies
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.clock import Rng
 from proconsul.wire import dns
 
@@ -75,6 +76,7 @@ class AnswerCache:
         self._version: tuple[int | None, int, str] = (-1, 0, "")
         """The state for which the answers are valid: see `version`."""
         self._answers: dict[tuple[bytes, bool], _Entry] = {}
+        self._sweeper = Sweeper(self._clear)
         self._free_bytes = BYTES_MAX
 
     def version(self) -> tuple[int | None, int, str]:
@@ -87,8 +89,7 @@ class AnswerCache:
         version = self.version()
         if version != self._version:
             self._version = version
-            self._free_bytes = BYTES_MAX
-            self._answers.clear()
+            self._clear()
             return None
         entry = self._answers.get((question_key(request), tcp))
         if entry is None or (found := entry.answer) is None or entry.expires_at <= self._clock():
@@ -142,8 +143,13 @@ class AnswerCache:
             entry = _Entry(cached, size if cached is not None else len(request), views, expires_at)
             self._answers[key] = entry
             self._free_bytes -= entry.size
+            self._sweeper.schedule()
         elif views and self._answers:  # no commit ever empties the cache of a client
             self._forget(next(iter(self._answers)))
+
+    def _clear(self) -> None:
+        self._answers.clear()
+        self._free_bytes = BYTES_MAX
 
     def _forget(self, key: tuple[bytes, bool]) -> bool:
         if (entry := self._answers.pop(key, None)) is not None:

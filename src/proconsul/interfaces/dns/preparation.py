@@ -15,6 +15,7 @@ from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances
 from proconsul.interfaces.dns.srv_entries import SrvEntries, entries_of
 from proconsul.runtime.scheduler import unlimited
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.steps import Steps, filter_rows
 from proconsul.wire import dns
 
@@ -45,6 +46,7 @@ class Preparation:
         self._cache: dict[Hashable, tuple[list[CheckServiceNode], SingleFlight[Prepared]]] = {}
         """The rows and the result for each question."""
         self._row_count = 0
+        self._sweeper = Sweeper(self._clear)
 
     async def prepare(
         self,
@@ -71,13 +73,17 @@ class Preparation:
         steps = partial(self._convert, shape, rows or [], healthy=healthy, ordered=ordered)
         work = SingleFlight.of_steps(steps)
         if key is not None and rows:
+            if len(self._cache) >= PREPARED_MAX or self._row_count + len(rows) > PREPARED_ROWS_MAX:
+                self._clear()
             self._row_count += len(rows)
-            if len(self._cache) >= PREPARED_MAX or self._row_count > PREPARED_ROWS_MAX:
-                self._cache.clear()
-                self._row_count = len(rows)
             self._cache[key] = rows, work
+            self._sweeper.schedule()
         with unlimited():
             return await work
+
+    def _clear(self) -> None:
+        self._cache.clear()
+        self._row_count = 0
 
     def _convert(
         self, shape: Shape, rows: list[CheckServiceNode], *, healthy: bool, ordered: bool

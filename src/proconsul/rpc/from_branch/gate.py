@@ -33,7 +33,7 @@ class BranchLimits:
         self._metrics = metrics
         self._own_server_name = own_server_name
         self._branch_of = branch_of
-        self._quotas: dict[str, BranchQuotas] = {}
+        self.quotas: dict[str, BranchQuotas] = {}
         self._admission = Admission(_refuse_token, _refuse_token, acls=False)
         self._logged = LogDeduplicator()
 
@@ -48,9 +48,9 @@ class BranchLimits:
             if branch or not marked or self._own_server_name not in peer.dns_names:
                 raise PermissionDeniedError("only this datacenter's servers speak for a branch")
             branch = marked
-        if branch and branch not in self._quotas:
-            self._quotas[branch] = BranchQuotas(branch, asyncio.get_running_loop().time)
-        return self._quotas.get(branch)
+        if branch and branch not in self.quotas:
+            self.quotas[branch] = BranchQuotas(branch, asyncio.get_running_loop().time)
+        return self.quotas.get(branch)
 
     async def admit(
         self,

@@ -157,7 +157,7 @@ def test_too_many_watches_do_not_stop_replication() -> None:
 
 async def test_a_flood_fills_neither_the_raft_log_nor_the_audit_log() -> None:
     forwarder = receiver(FakeServer(is_leader=True))
-    forwarder._branches._quotas["shop7"] = BranchQuotas("shop7", lambda: 0.0)
+    forwarder._branches.quotas["shop7"] = BranchQuotas("shop7", lambda: 0.0)
     events: list[Any] = []
     log = Mock(record=events.append, identify=lambda _secret: None)
     forwarder.interceptor = RpcAudit(log, None).intercept
