@@ -155,10 +155,11 @@ def test_branches_call_each_other_and_cost_each_other_nothing_while_idle(
     t1 = federation["t1"]
 
     def idle_dials() -> int:
-        federation.sleep(60)
+        """The gateway checks the link every 50 s. In this time, one check more or less is under 5%."""
+        federation.sleep(120)
         with pytest.MonkeyPatch.context() as patch:
             dials = record_dials(patch)
-            federation.sleep(120)
+            federation.sleep(1200)
         return dials["t1", s1.public_address, 8443] + dials["s1", t1.public_address, 8443]
 
     alone = idle_dials()

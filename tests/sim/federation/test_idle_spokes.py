@@ -8,16 +8,19 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.many_sites import add_hub, add_sites, mean_usage
 from tests.support.simulation.wan_meter import WanMeter
 
-SETTLE_S = 150
-"""Unused connections close within this time."""
+SETTLE_S = 450
+"""Gossip needs a minute or two to report a failure, and slows down two minutes after its last rumour
+(ADR 82). The connections that it has opened meanwhile close still later."""
+PERIOD_S = 600
+"""An idle site exchanges its gossip state once in this time, and renews its blocking queries twice."""
 
 
 def idle_cost(federation: Federation, meter: WanMeter, names: list[str]) -> tuple[float, float]:
     """Returns the connections and the bytes per second and site."""
     federation.sleep(SETTLE_S)
     meter.take()
-    federation.sleep(180)
-    connections, sizes = mean_usage(meter.take(), names, 180)
+    federation.sleep(PERIOD_S)
+    connections, sizes = mean_usage(meter.take(), names, PERIOD_S)
     return sum(connections.values()), sum(sizes.values())
 
 
