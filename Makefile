@@ -286,7 +286,7 @@ bench: setup peers
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
 
-.PHONY: bench-large bench-calls bench-links bench-fleet sizing-clients sizing-pods endurance fresh-debian release-gate release-check performance-page
+.PHONY: bench-large bench-calls bench-links bench-fleet bench-disks sizing-clients sizing-pods endurance fresh-debian release-gate release-check performance-page
 bench-large: setup peers
 	$(BIN)/python -m bench.large_datacenter $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
 
@@ -298,6 +298,9 @@ bench-links: setup peers
 
 bench-fleet: setup peers
 	$(BIN)/python -m bench.fleet $(ARGS)
+
+bench-disks: setup peers
+	$(if $(CONSUL),PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL)) $(BIN)/python -m bench.disk_wear $(ARGS)
 
 sizing-clients: setup
 	$(BIN)/python -m bench.sizing $(ARGS)
