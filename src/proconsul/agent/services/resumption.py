@@ -75,7 +75,8 @@ class Resumption:
                 self._has_file = True
         if found.boot_id != self._boot_id:
             return Resumed()
-        is_recent = 0 <= self._clock.wall() - max(found.written_s, alive_s) <= AGE_S_MAX
+        now_s = self._clock.wall()
+        is_recent = any(0 <= now_s - at_s <= AGE_S_MAX for at_s in (found.written_s, alive_s))
         return found if is_recent else msgspec.structs.replace(found, statuses={})
 
     async def run(self) -> None:
