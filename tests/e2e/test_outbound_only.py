@@ -56,6 +56,18 @@ def test_a_branch_without_an_inbound_port_joins_and_is_called(tmp_path: Path) ->
 
 
 @pytest.mark.extended
+def test_a_first_boot_script_adds_a_service_as_soon_as_a_slow_hub_responds(tmp_path: Path) -> None:
+    add = "proconsul services add -dir own till -port 8080"
+    with nat_sites(tmp_path, "shop1") as (hub, (shop,)):
+        shop.join(hub, "-branch -outbound-only")
+        hub.run("kill -STOP -- -$agent")
+        shop.until("curl -fs localhost:8500/v1/status/leader", ":8300")
+        assert "after its first contact with dc1" in shop.run(f"! {add}")
+        hub.run("kill -CONT -- -$agent")
+        assert "Registered till" in shop.run(add)
+
+
+@pytest.mark.extended
 def test_calls_return_after_each_fault_and_end_with_the_removal(tmp_path: Path) -> None:
     with nat_sites(tmp_path, *PORTS) as (hub, (shop, laptop)):
         shop.join(hub, "-branch -outbound-only -service till")

@@ -77,7 +77,7 @@ def test_a_machine_gets_only_its_granted_names(federation: Federation) -> None:
     app.lose_disk()
     federation.sleep(30)
     federation.join(app)
-    assert "may not use the name api" in app.as_root("services add api -port 80").output
+    assert "no grant of the name api" in app.as_root("services add api -port 80").output
 
 
 def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federation) -> None:

@@ -59,7 +59,7 @@ def test_a_machine_sets_only_what_concerns_no_other_machine_and_no_operator(
     federation: Federation,
 ) -> None:
     s1, t1 = federation.machines.values()
-    assert "may not use the name" in t1.as_root(f"{ADD} -protocol http -shared").output
+    assert "no grant of the name" in t1.as_root(f"{ADD} -protocol http -shared").output
     assert not s1.http("GET", DEFAULTS)
     s1.run("machines grant dc2/t1 db")
     assert t1.as_root(f"{ADD} -protocol grpc")

@@ -85,6 +85,7 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
 
 def add(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:
     """Registers or changes an instance, and starts its unit. Returns it with the chosen ports."""
+    service_tokens.wait_for_own_tokens(machine)
     with host.locked(machine.folder):
         service = planning.plan(machine, request, report)
         merged = planning.effective(machine, service)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import msgspec
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, models
+from proconsul.cluster import membership_file
 from proconsul.domain.enrolment.grants import service_kind
 from proconsul.domain.enrolment.token_claims import (
     HeldToken,
@@ -23,9 +25,12 @@ from proconsul.host.progress import Progress
 from proconsul.pki.token_claims import sign_claim
 from proconsul.util.command_errors import CommandError
 
+FIRST_CLAIM_S = 30.0
+POLL_S = 0.2
+
 
 class NameNotGrantedError(CommandError):
-    """The machine may not use the service's name."""
+    """The servers know no grant of the service's name to this machine."""
 
 
 def obtain(
@@ -70,12 +75,33 @@ def works(machine: Installed, secret: str) -> bool:
     return True
 
 
+def wait_for_own_tokens(machine: Installed) -> None:
+    """Waits until a branch accepts the machine's agent token. Raises `ApiError` after `FIRST_CLAIM_S`.
+
+    `setup` only chooses the secrets of a branch's machine. They become valid together when its agent claims
+    them, and that needs the policies from the primary (ADR 61). Until then, the servers also refuse the
+    branch's management token, which says nothing about its permissions.
+    """
+    config = machine.config
+    with host.as_owner(machine.directory):
+        is_branch = membership_file.read(Path(config.data_dir)).roles.is_branch(config.datacenter)
+    deadline = time.monotonic() + FIRST_CLAIM_S
+    while is_branch and not works(machine, machine.token(AgentTokenKind.AGENT)):
+        if time.monotonic() >= deadline:
+            raise ApiError(
+                f"{config.datacenter} does not accept this machine's tokens. A new branch creates them"
+                f" after its first contact with {config.primary_datacenter}"
+            )
+        time.sleep(POLL_S)
+
+
 def retire(machine: Installed, secrets: set[str]) -> None:
     """Revokes tokens for good. Raises `ApiError`."""
     _send(machine, TokenClaim(retired=tuple(map(token_hash, secrets))))
 
 
 def _grant(machine: Installed, service: str, token: str) -> None:
+    refusal = ""
     try:
         if token:
             machine.client(token).machine.grant_services(node=machine.name, services=service)
@@ -83,10 +109,11 @@ def _grant(machine: Installed, service: str, token: str) -> None:
     except ApiError as error:
         if error.status != 403:
             raise
+        refusal = f", and have refused to make one with your token ({error.body.strip()})"
     raise NameNotGrantedError(
-        f"This machine may not use the name {service}. Run `proconsul machines grant"
-        f" {machine.name} {service}`"
-        " where you have the management token, and repeat this command"
+        f"The servers know no grant of the name {service} to this machine{refusal}. Run `proconsul"
+        f" machines grant {machine.name} {service}` where you have the management token, and repeat"
+        " this command"
     )
 
 
