@@ -12,6 +12,9 @@ from proconsul.compat.capabilities import Capability
 
 PREVIOUS = "78fef59ed"
 """Release 0.3.0."""
+OLDEST_REACHABLE = "78fef59ed"
+"""The oldest release that a hub reaches by SSH. It stays for four years, whatever `PREVIOUS` is (ADR 76)."""
+OLDEST_REACHABLE_VERSION = "0.3.0"
 OUTDATED = "ebf0695aa"
 """Release 0.2.0, whose data stay readable, and whose agents get a finding."""
 

@@ -12,12 +12,14 @@ import pytest
 
 from proconsul import VERSION
 from proconsul.compat.releases import BASELINE_VERSION
+from tests.support.previous_build import OLDEST_REACHABLE_VERSION
 
 ROOT = Path(__file__).parents[3]
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 SUFFIXES = (".py", ".js", ".toml", "")
 _GAP = r'[\s#/*"]+'  # A phrase may continue on the next line of a comment.
 DEADLINE = re.compile(rf"Remove{_GAP}in{_GAP}(\d+\.\d+)")
+KEPT = re.compile(_GAP.join(["Keep", "while", r"(\d+\.\d+)\.\d+", "is", "reachable"]))
 PERMANENT = re.compile(_GAP.join(["Permanent,", "for", "stored", "data"]))
 DEFINITIONS = (f'VERSION = "{VERSION}"', f'BASELINE_VERSION = "{BASELINE_VERSION}"')
 
@@ -58,7 +60,7 @@ def scopes(name: str, text: str) -> Iterator[range]:
 
 
 def is_marked(text: str) -> bool:
-    return bool(DEADLINE.search(text) or PERMANENT.search(text))
+    return bool(DEADLINE.search(text) or KEPT.search(text) or PERMANENT.search(text))
 
 
 def violations(name: str, text: str, version: str, mention: re.Pattern[str]) -> Iterator[str]:
@@ -66,6 +68,10 @@ def violations(name: str, text: str, version: str, mention: re.Pattern[str]) -> 
         if minor_release(found[1]) <= minor_release(version):
             number = text.count("\n", 0, found.start()) + 1
             yield f"{name}:{number}: this is release {version}, so delete this fallback"
+    for found in KEPT.finditer(text):
+        if minor_release(found[1]) < minor_release(OLDEST_REACHABLE_VERSION):
+            number = text.count("\n", 0, found.start()) + 1
+            yield f"{name}:{number}: {found[1]} need not be reachable, so delete this fallback"
     lines = text.splitlines()
     mentions = [at for at, line in enumerate(lines) if "0." in line and mention.search(line)]
     if not mentions:
@@ -105,6 +111,8 @@ def test_no_fallback_has_expired_or_lacks_a_deadline() -> None:
         ("# For 0.3.0. Remove in 0.5.0.", "0.5.0", "delete this fallback"),
         ("# For 0.3.0. Remove in 0.5.0.", "0.5.0rc1", "delete this fallback"),
         ("# For older servers. Remove\n# in 0.5.0.", "0.10.0", "delete this fallback"),
+        (f"# Keep while {OLDEST_REACHABLE_VERSION} is reachable.", "9.0.0", ""),
+        ("# Keep while 0.2.0 is\n# reachable.", "0.4.0", "delete this fallback"),
         ("x = 1  # For 0.3.0.", "0.4.0", "names a release"),
         ('x = "as release 0.2 does"', "0.4.0", "names a release"),
         ('a = 1\n"""Remove in 0.5.0."""\nb = 2\n"""For 0.2.0."""', "0.4.0", "names a release"),

@@ -65,7 +65,7 @@ class Hello(msgspec.Struct, frozen=True):
     interest: Interest | None = None
     """Only a branch sends one."""
     has_declarations: bool = True
-    """Without it, 0.3.0 would offer us no declarations. Remove in 0.5.0."""
+    """Without it, 0.3.0 would offer us no declarations. Keep while 0.3.0 is reachable."""
 
     @property
     def proofs(self) -> Membership:

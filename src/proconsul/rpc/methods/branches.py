@@ -1,4 +1,7 @@
-"""The RPCs by which a branch replicates its view of the primary's data (ADR 61)."""
+"""The RPCs by which a branch replicates its view of the primary's data (ADR 61).
+
+A branch of 0.3.0 has no other replication than these lists. Keep while 0.3.0 is reachable.
+"""
 
 from __future__ import annotations
 
