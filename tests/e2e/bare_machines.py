@@ -63,6 +63,12 @@ def build(dist: Path, options: str) -> None:
     run(*command, "-C", ROOT, f"DIST={dist}", f"DIST_ARGS={options}", f"PYTHON={sys.executable}")
 
 
+def deb_options() -> str:
+    """Returns the options of packaging/build.py for packages that suit all roots of the tests."""
+    has_one_python = peers.image_root() == peers.debian_root()
+    return "--formats deb --system-python" if has_one_python else "--formats deb"
+
+
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with `dist`, a later version in `new`, and the layer `installed`.
@@ -80,8 +86,7 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
         if not (directory / "done").exists():
             steps = steps_of("tutorials/install.md")
             dist = directory / "dist"
-            has_one_python = peers.image_root() == peers.debian_root()
-            build(dist, "--formats deb --system-python" if has_one_python else "--formats deb")
+            build(dist, deb_options())
             _repack_as_new(directory)
             script = f"cd /mnt\n{steps['install']}{steps['envoy']}"
             add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")

@@ -8,12 +8,21 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import ROOT, SLOW_S, add_layer, boot, packages, power_off, steps_of
+from tests.e2e.bare_machines import (
+    ROOT,
+    SLOW_S,
+    add_layer,
+    boot,
+    packages,
+    power_off,
+    power_on,
+    steps_of,
+)
 from tests.e2e.nat_sites import behind, start_router
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 from tests.support import peers
@@ -50,18 +59,24 @@ systemctl enable first-boot"""
 class Retailer(ExitStack):
     """The hub, the shops' routers, and the boxes that have been sent out."""
 
-    def __init__(self, directory: Path, packages: Path) -> None:
+    def __init__(self, directory: Path, packages: Path, shop_layer: Path | None = None) -> None:
+        """`shop_layer` has another installation of proconsul for the boxes."""
         super().__init__()
         self._directory = directory
         self._packages = packages
+        self._hub_layer = packages / "installed/upper"
+        self._shop_layer = shop_layer or self._hub_layer
         self._boxes: dict[str, tuple[Machine, ExitStack]] = {}
         self._routers: dict[str, Machine] = {}
         self._sent = 0
         self.untyped = set(STEPS)
 
     def start(self) -> None:
-        for kind, script in (("hub", _INSTALL), ("shop", _INSTALL + _FIRST_BOOT)):
-            below = Path(f"{self._packages}/installed/upper:{peers.debian_root()}")
+        for kind, layer, script in (
+            ("hub", self._hub_layer, _INSTALL),
+            ("shop", self._shop_layer, _INSTALL + _FIRST_BOOT),
+        ):
+            below = Path(f"{layer}:{peers.debian_root()}")
             volume = f"{peers.debian_packages() / kind}:/mnt:ro"
             add_layer(self._directory / kind, script, volume, root=below)
         machines = some_machines(self._directory, range(1, 5), only_gateways())
@@ -69,7 +84,7 @@ class Retailer(ExitStack):
         self._routers = dict(zip(SHOPS, routers, strict=True))
         for router in routers:
             start_router(router)
-        self._boot(self.hub, self._directory / "hub/upper")
+        boot([self.hub], self._packages, self._directory / "hub/upper", self._hub_layer)
         self.hub.types("hostname hub")
 
     def types(self, step: str) -> str:
@@ -98,7 +113,16 @@ class Retailer(ExitStack):
         directory = self._directory / f"box{self._sent}"
         box = stack.enter_context(behind(self._routers[shop], directory, 100 + self._sent))
         self._boxes[shop] = (box, stack)
-        self._boot(box, seed, self._directory / "shop/upper")
+        boot([box], self._packages, seed, self._directory / "shop/upper", self._shop_layer)
+
+    @contextmanager
+    def switched_off(self, shop: str) -> Iterator[None]:
+        """Cuts the power of a box, and boots it again afterwards."""
+        self.hub.types(f"ssh -n {shop} systemctl disable first-boot")  # cloud-init runs once
+        box, _ = self._boxes[shop]
+        power_off(box)
+        yield
+        power_on(box)
 
     def pull_plug(self, shop: str) -> None:
         box, stack = self._boxes.pop(shop)
@@ -118,9 +142,6 @@ class Retailer(ExitStack):
         expected = re.escape(json.dumps(sorted(wanted), separators=(",", ":")))
         command = f"sleep 3; {STEPS['alerts'].strip()} | {firing}"
         until_seen(self.hub, command, f"^{expected}$", ALERT_S)
-
-    def _boot(self, machine: Machine, *layers: Path) -> None:
-        boot([machine], self._packages, *layers, self._packages / "installed/upper")
 
 
 @pytest.fixture
