@@ -15,6 +15,13 @@
     # A connection that stays open would delay the draining of the Envoys, and then be dead.
     ansible_ssh_args: -o ControlMaster=no -o ServerAliveInterval=10
   tasks:
+    # After an unreachable host, Ansible 2.14 begins the next batch in spite of any_errors_fatal.
+    - name: Check that no earlier shop has failed
+      assert:
+        that: ansible_play_hosts == ansible_play_hosts_all
+        fail_msg: "Not started, because of {{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"
+        quiet: true
+
     - name: Copy the packages
       copy:
         src: "{{ item }}"

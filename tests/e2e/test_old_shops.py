@@ -98,7 +98,7 @@ def _stop_at_a_shop_that_does_not_respond(hub: Machine) -> None:
     output, status = hub.tries(UPGRADE, SLOW_S)
     assert status != 0
     assert "unreachable=1" in output
-    assert "shop1" not in output
+    assert re.search(r"shop1 +: ok=0 +changed=0", output)
 
 
 def _stop_at_a_shop_whose_new_agent_fails(hub: Machine) -> None:
