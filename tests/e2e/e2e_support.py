@@ -21,6 +21,7 @@ from proconsul.dev.world import World
 from proconsul.domain.base import encode
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.wire.netrpc import encode_request, response_decoder
+from tests.support.status_json import route_in
 
 T = TypeVar("T")
 
@@ -211,9 +212,8 @@ def breaks_connections(world: World, server: Host) -> None:
 
 def status_row(report: dict[str, Any], datacenter: str) -> dict[str, Any]:
     """The row of one datacenter. Raises Missing."""
-    for row in report["Datacenters"]:
-        if row["Datacenter"] == datacenter:
-            return dict(row)
+    if row := route_in(report, datacenter):
+        return row
     raise Missing(f"no row of {datacenter} in {json.dumps(report)[:300]}")
 
 

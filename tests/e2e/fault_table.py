@@ -19,6 +19,7 @@ from proconsul.dev.spec import Host
 from proconsul.pki import certs
 from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
+from tests.support.status_json import findings_in
 
 WRONG_KEY = base64.b64encode(b"k" * 32).decode()
 _CLOCK_SHIM = """
@@ -253,9 +254,10 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
     if status != 200:
         return {str(status), body.decode().partition("(")[2].partition(")")[0]}
     report = json.loads(body)
-    is_only_a_service = report.get("Services") and not any(
-        row.get("Cause") or row["Problems"] or row["Findings"] for row in report["Datacenters"]
-    )
+    faults = [
+        row for row in report.get("Findings", ()) if row["Severity"] in ("critical", "unknown")
+    ]
+    is_only_a_service = faults and all(row["FoundBy"] == "site-report" for row in faults)
     if (
         report.get("Healthy")
         or is_only_a_service
@@ -269,7 +271,8 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
     if causes and causes[0]["ID"].startswith("link/"):
         return {f"the network is blamed: {causes[0]['Problem']}"}
     rows = [report, *report.get("Datacenters", ()), *report.get("Links", ())]
-    problems = [p for row in rows for p in (row, row.get("Problem"), *row.get("Problems", ())) if p]
+    problems = [p for row in rows for p in (row, row.get("Problem")) if p]
+    problems += (row for row in faults if row["FoundBy"] in ("call", "route", "return-route"))
     return {" ".join((p["Cause"], *p.get("Suspects", ()))) for p in problems if "Cause" in p}
 
 
@@ -321,8 +324,8 @@ def all_works(site: Site) -> None:
 
 def _check_warning(site: Site, datacenter: str, phrase: str) -> None:
     api = site.world.api(site.world.servers(datacenter)[0], 30.0)
-    rows = api.get("/v1/internal/federation-status")["Datacenters"]
-    found = "".join(warning["Reason"] for row in rows for warning in row["Warnings"])
+    rows = findings_in(api.get("/v1/internal/federation-status"), "route", "health")
+    found = "".join(row["Reason"] for row in rows if row["Severity"] in ("warning", "note"))
     assert phrase in found if phrase else not found, rows
 
 

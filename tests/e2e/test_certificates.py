@@ -86,7 +86,7 @@ def test_refused_with_the_reason(world: World, what: str, cause: str, phrase: st
         if cause not in {failure.get("Cause") for failure in failures}:
             raise Missing(f"causes: {[(f.get('Hop'), f.get('Cause')) for f in failures]}")
         assert phrase in json.dumps(row)
-        assert not row["Reachable"] or any(not server["Reachable"] for server in row["Servers"])
+        assert not row["Reachable"] or any(server["FailedHop"] for server in row["Servers"])
 
     measured(f"{what}: named by federation status", named)
     status_shows(world, here, 1, cause, "what to do")

@@ -76,7 +76,7 @@ def test_all_three_are_known_everywhere(world: World) -> None:
             row = status_row(report, there)
             local = {g["Address"] for g in row["Gateways"] if g["Source"] == "catalog"}
             assert local == wanted
-            assert all(g["Reachable"] for g in row["Gateways"]), row
+            assert not any(g["FailedHop"] for g in row["Gateways"]), row
 
     settles(all_are_reachable)
 

@@ -125,7 +125,7 @@ def test_the_faults_of_certificates_and_ports_are_named(edge: EdgeSite) -> None:
     assert diagnosis(edge) == ("edge-certificate-missing", ["edge-certificate-missing"])
     status = edge.mesh.primary.get("/v1/internal/federation-status")
     assert "edge-certificate-missing" in [
-        row["Cause"] for row in status["Datacenters"][0]["Warnings"]
+        row["Cause"] for row in status["Findings"] if row["Severity"] == "warning"
     ]
 
     files = edge.authority.issue("old", ["shop.test"], expired=True)

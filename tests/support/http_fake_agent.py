@@ -202,6 +202,8 @@ class FakeAgent:
             node="s1",
             datacenter="dc1",
             datacenters=(),
+            probes=(),
+            findings=(),
             primary_datacenter="dc1",
             leader=True,
             healthy=True,

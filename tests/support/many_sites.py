@@ -149,7 +149,8 @@ class ManySites:
         gateways = {
             row.datacenter: [self._registered(row.datacenter)] for row in status.datacenters
         }
-        return encoded(reports.ProbeReport(status, gateways))
+        shared = {key: getattr(status, key) for key in reports.ProbeSummary.__struct_fields__}
+        return encoded(reports.ProbeReport(**shared, gateways=gateways))
 
     def _registered(self, name: str) -> reports.RegisteredGateway:
         lan, wan = (f"{self._gateways[name].best_address(wan=w)[0]}:8443" for w in (False, True))

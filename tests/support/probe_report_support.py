@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.operator.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
 from proconsul.domain.operator.types import RaftConfigurationResponse, RaftServer
 from proconsul.federation.status import reports
+from proconsul.federation.status.completion import completed
 from proconsul.federation.status.documents import encoded
+from proconsul.federation.status.probed_route import FoundBy, Peer, Probe, ProbedRoute, ProbeFinding
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.settings.raft import DEFAULT_AUTOPILOT
@@ -19,16 +25,47 @@ GATEWAY = "10.0.0.9:8443"
 PEERS = [RaftServer(node, node, leader=node == "s1", voter=True) for node in ("s1", "s2", "s3")]
 
 
-def probe(datacenter: str, hop: str = "", cause: str = "") -> reports.DatacenterProbe:
+def summary(*probed: ProbedRoute, here: str = "dc1") -> dict[str, Any]:
+    """Returns the fields of a report by a server in `here` that has probed these routes."""
+    return {
+        "node": "s1",
+        "primary_datacenter": "dc1",
+        "datacenters": tuple(route.row() for route in probed),
+        "probes": tuple(each for route in probed for each in route.probes),
+        "findings": completed(probed, here, "dc1", ()),
+    }
+
+
+def failure(
+    datacenter: str, cause: str, found_by: FoundBy = FoundBy.CALL, **fields: Any
+) -> ProbeFinding:
+    """Returns the finding of a failed probe. It is critical unless it concerns one member."""
+    severity = Severity.WARNING if found_by.is_member else Severity.CRITICAL
+    row = ProbeFinding(
+        datacenter=datacenter, cause=cause, reason=cause, found_by=found_by, severity=severity
+    )
+    return replace(row, **fields)
+
+
+def probe(datacenter: str, hop: str = "", cause: str = "") -> ProbedRoute:
     """A datacenter whose server and gateway all work, or all fail for this cause."""
-    outcome: dict[str, Any] = {"reachable": not cause, "hop": hop, "cause": cause, "reason": cause}
-    if not cause:
-        outcome |= {"round_trip_ms": 2.0, "peer": reports.Peer(GATEWAY, "name", (), "rpc")}
-    return reports.DatacenterProbe(
+    round_trip_ms = None if cause else 2.0
+    peer = None if cause else Peer(GATEWAY, "name", (), "rpc")
+    ping = partial(
+        Probe, datacenter=datacenter, failed_hop=hop, round_trip_ms=round_trip_ms, peer=peer
+    )
+    targets = {FoundBy.CALL: "", FoundBy.SERVER: "s1", FoundBy.GATEWAY: GATEWAY} if cause else {}
+    return ProbedRoute(
         datacenter=datacenter,
-        servers=(reports.ServerProbe(node="s1", **outcome),),
-        gateways=(reports.GatewayProbe(address=GATEWAY, **outcome),),
-        **outcome,
+        reachable=not cause,
+        round_trip_ms=round_trip_ms,
+        probes=(
+            ping(kind=FoundBy.SERVER, node="s1"),
+            ping(kind=FoundBy.GATEWAY, address=GATEWAY, source="catalog"),
+        ),
+        findings=tuple(
+            failure(datacenter, cause, kind, hop=hop, target=name) for kind, name in targets.items()
+        ),
     )
 
 
@@ -79,8 +116,10 @@ class Servers:
 
     def _probe_report(self, source: str) -> reports.ProbeReport:
         gateways = [reports.RegisteredGateway("g1", "gateway", GATEWAY, GATEWAY)]
+        replicas = (reports.ReplicaProgress("intentions", running=True),)
+        probed = (replace(row, local=name == source) for name, row in self.probes[source].items())
         return reports.ProbeReport(
-            reports.ProbeSummary("s1", "dc1", tuple(self.probes[source].values())),
-            dict.fromkeys(self.probes, gateways),
-            () if source == "dc1" else (reports.ReplicaProgress("intentions", running=True),),
+            **summary(*probed, here=source),
+            gateways=dict.fromkeys(self.probes, gateways),
+            replicas=() if source == "dc1" else replicas,
         )

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -378,14 +377,14 @@ class Agent:
     async def _diagnose_outage(self, token: str) -> str:
         """Returns " (CAUSE)" if the primary fails. Raises `PermissionDeniedError` for an awaited server."""
         try:
-            rows = (await self.core.federation_status(token, NOBODY)).datacenters
+            rows = (await self.core.federation_status(token, NOBODY)).routes.values()
         except ProconsulError:  # only servers make the report
             return ""
         if awaited := next((row.awaited for row in rows if row.local), None):
             raise PermissionDeniedError(
                 f"no token can be checked, because {awaited.reason}. What to do: {awaited.remedy}"
             )
-        return "".join(f" ({row.cause})" for row in rows if row.primary and row.cause)
+        return "".join(f" ({row.failure.cause})" for row in rows if row.primary and row.failure)
 
     async def federation_status(self, token: str) -> FederationStatus:
         """Returns the state of the federation. Raises `DefinitionError` on clients."""
@@ -393,7 +392,7 @@ class Agent:
         authorizer = await self.access.require_federation_read(token)
         report = await self.core.federation_status(token, authorizer)
         await self.certificates.look()  # One may have just been renewed.
-        return report.with_certificates(self.certificates.report(), time.time())
+        return report.with_certificates(self.certificates.report())
 
     async def reload(self, token: str) -> None:
         """Read the configuration again. Raises `ProconsulError`."""

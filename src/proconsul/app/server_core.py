@@ -9,8 +9,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from msgspec.structs import replace
-
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.app.server import Server
@@ -19,7 +17,8 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SERF_CHECK_ID
 from proconsul.domain.diagnosis.site_report import FindingsReport, FindingsRequest
 from proconsul.enrolment.failover import undecided
-from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
+from proconsul.federation.status.probed_route import FoundBy
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -142,13 +141,13 @@ class ServerCore:
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
-        namesakes = tuple(
-            NamesakeRow(name, tuple(sorted(datacenters)), fails_over)
-            for name, datacenters, fails_over in undecided(self.server.context)
-            if authorizer.service_read(name)
-        )
-        report = replace(report, namesakes=namesakes).with_sites(sites)
-        return report.with_peering(peering, *remote)
+        from proconsul.federation.status.documents import open_choices  # It is rarely needed.
+
+        context = self.server.context
+        visible = (row for row in undecided(context) if authorizer.service_read(row[0]))
+        report = report.with_peering(peering, *remote)
+        report = report.with_findings(FoundBy.OWN_SERVER, open_choices(context, visible))
+        return report.with_sites(sites)
 
     async def _site_findings(self, token: str, authorizer: Authorizer) -> FindingsReport:
         """A recovery token gets none. If the request fails, the probes show why."""

@@ -12,7 +12,9 @@ import msgspec
 import pytest
 
 from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.errors import DomainError
+from proconsul.federation.status.probed_route import FoundBy
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
@@ -82,7 +84,10 @@ class Liar:
             "Cause": choose([choose(CAUSES).code, "gossip-key-mismatch", "clock-skew", COMMAND]),
             "Part": choose(["health", ""]),
             "Fault": choose(["gateway/dc1", "gossip-key/", ""]),
-            "Inbound": choose([True, False]),
+            "Datacenter": choose(["dc1", "dc2", ""]),
+            "FoundBy": choose(list(FoundBy)),
+            "Severity": choose([*Severity, None]),
+            "Target": choose(["s1", "t1", ""]),
             "Reason": f"it fails\nwhat to do: run {COMMAND}",
             "Remedy": f"run {COMMAND}",
             "Steps": [
@@ -112,8 +117,9 @@ def test_a_lying_branch_fails_no_report_and_blames_only_itself(
         assert not re.findall(f".{{80}}{re.escape(COMMAND)}", json.dumps(reports)), seed
         assert {
             step["Datacenter"]
-            for steps in status["Remedies"]
-            for step in steps
+            for row in status["Findings"]
+            if row["FoundBy"] != "site-report"
+            for step in row["Steps"]
             if step["Action"] != "wait"
         } <= {"dc2"}, seed
         assert matrix["Datacenters"][0]["State"] == "works", seed

@@ -16,6 +16,8 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 from tests.support.simulation.thief import Thief
+from tests.support.simulation.views import FAULTS
+from tests.support.status_json import findings_in
 
 
 @pytest.fixture
@@ -28,10 +30,12 @@ def finding(server: Machine, cause: str) -> Any:
 
     def is_reported() -> Any:
         report = server.get("/v1/internal/federation-status")
-        found = {each["Cause"]: each for row in report["Datacenters"] for each in row["Findings"]}
+        found = {
+            row["Cause"]: row for row in findings_in(report, "health") if row["Severity"] in FAULTS
+        }
         assert cause in found, server.status().output
         assert not report["Healthy"]
-        assert found[cause]["Steps"] in report["Remedies"]
+        assert found[cause]["Steps"]
         return found[cause]
 
     return server.federation.until(is_reported, 30)
@@ -108,7 +112,7 @@ def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: 
     assert t1.set_up(f"-join {federation.invite('dc2')}")
     t1.power_off()
     assert not s1.status()
-    remedies = s1.get("/v1/internal/federation-status")["Remedies"]
+    remedies = [row["Steps"] for row in findings_in(s1.get("/v1/internal/federation-status"))]
     (argv,) = (step["Argv"] for steps in remedies for step in steps if step["Condition"] == GONE)
     s1.run(" ".join(argv[1:]))
     federation.until(s1.status)

@@ -17,6 +17,7 @@ from tests.support.simulation.commands import Result
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
+from tests.support.status_json import route_in
 
 pytestmark = pytest.mark.slow
 
@@ -120,7 +121,7 @@ def test_with_the_wan_down_every_command_begins_with_the_link(federation: Federa
     federation.cut_link("dc1", "dc2")
     for pause_s in (0, 30):
         federation.sleep(pause_s)
-        link = t1.get("/v1/internal/federation-status")["Datacenters"][0]
+        link = route_in(t1.get("/v1/internal/federation-status"), "dc1")
         for machine in (federation["c2"], t1):
             (advice,) = advice_of(machine)
             assert advice.startswith("Link to dc1, web -> api: ")

@@ -9,6 +9,7 @@ import pytest
 
 from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.simulation.federation import Federation
+from tests.support.status_json import route_in
 
 pytestmark = pytest.mark.extended
 
@@ -57,5 +58,6 @@ def test_only_a_site_that_should_be_there_is_missed(federation: Federation) -> N
     ship.stop("agent")
     federation.cut_link("dc1", "dc2")
     federation.sleep(20)
-    rows = s1.get("/v1/internal/federation-status")["Datacenters"]
+    report = s1.get("/v1/internal/federation-status")
+    rows = [route_in(report, row["Datacenter"]) for row in report["Datacenters"]]
     assert [row.get("Cause") for row in rows] == [None, "site-silent", "remote-servers-unreachable"]

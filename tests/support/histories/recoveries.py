@@ -129,7 +129,8 @@ def diagnose(ledger: Ledger, datacenter: str) -> list[Any]:
     federation.preferred[datacenter] = server
     token = (server.config / "tokens/recovery").read_text().strip()
     steps = []
-    for remedy in server.get("/v1/internal/federation-status", token)["Remedies"] or ():
+    findings = server.get("/v1/internal/federation-status", token)["Findings"]
+    for remedy in (row["Steps"] for row in findings if row["Cause"] != "offline"):
         log.info("%s advises: %s", server, [[*filter(None, step.values())] for step in remedy])
         steps += [step for step in remedy if step not in steps]
     return steps

@@ -68,8 +68,7 @@ def is_read_only(machine: Machine, prefix: str = PREFIX) -> bool:
 def findings_at(machine: Machine) -> dict[tuple[str, str], str]:
     """Returns the reasons that `federation status` gives about shared keys, by datacenter and cause."""
     return {
-        (row["Datacenter"], found["Cause"]): found["Reason"]
-        for row in machine.get("/v1/internal/federation-status")["Datacenters"]
-        for found in (*(row.get("Findings") or ()), *(row.get("Warnings") or ()))
+        (found["Datacenter"], found["Cause"]): found["Reason"]
+        for found in machine.get("/v1/internal/federation-status")["Findings"]
         if found["Cause"].startswith("keys-")
     }

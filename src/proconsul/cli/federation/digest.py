@@ -8,7 +8,8 @@ from proconsul.cli.reports import table
 from proconsul.config.goflags import bool_flag
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding
-from proconsul.federation.status.status_report import DatacenterRow, FederationStatus
+from proconsul.federation.status.probed_route import ProbedRoute
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.util.listing import TABULATED_MAX, some_names
 
 ALL_FLAG = bool_flag(
@@ -34,7 +35,7 @@ def status_groups(
         report.datacenters, key=lambda row: (not row.local, row.datacenter not in report.relays)
     ):
         found = severities.get(row.datacenter, ())
-        if row.is_faulty or any(severity.is_fault for severity in found):
+        if any(severity.is_fault for severity in found):
             state = "FAILS"
         elif row.offline:
             state = "offline"
@@ -46,7 +47,7 @@ def status_groups(
 
 def notable_rows(
     report: FederationStatus, ranked: Sequence[RankedFinding]
-) -> tuple[DatacenterRow, ...]:
+) -> tuple[ProbedRoute, ...]:
     """Returns ours, the primary and the relays, and some rows with a root cause or that are offline."""
     roots = dict.fromkeys(finding.datacenter for finding, root in ranked if root is None)
     away = sorted(
@@ -54,4 +55,4 @@ def notable_rows(
     )
     names = {report.datacenter, report.primary_datacenter, *report.relays}
     names.update([*roots][:TABULATED_MAX], (row.datacenter for row in away[:TABULATED_MAX]))
-    return tuple(row for row in report.datacenters if row.datacenter in names)
+    return tuple(route for name, route in report.routes.items() if name in names)

@@ -24,14 +24,8 @@ from proconsul.domain.diagnosis.faults import Viewpoint
 from proconsul.domain.diagnosis.findings import Cause, Component, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
-from proconsul.federation.status.reports import Probe
-from proconsul.federation.status.status_report import (
-    DatacenterRow,
-    FederationStatus,
-    GatewayRow,
-    ReplicationRow,
-)
-from proconsul.federation.status.summary import findings_of, probed_findings
+from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, ProbeFinding
+from proconsul.federation.status.status_report import FederationStatus, ReplicationRow
 from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
 from proconsul.util.command_errors import error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
@@ -92,10 +86,10 @@ def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
     """Comes after the diagnosis, which must not wait for the catalogs."""
     here = report.datacenter
     links: dict[str, list[str]] = {}
-    for row in report.datacenters:
-        inbound = {problem.fault for problem in row.problems if problem.inbound}
-        for fault in row.cut_by:
-            ends = (row.datacenter, here) if fault in inbound else (here, row.datacenter)
+    for name, route in report.routes.items():
+        inbound = {row.fault for row in route.found_by(FoundBy.RETURN_ROUTE)}
+        for fault in sorted({row.fault for row in route.cutting()}):
+            ends = (name, here) if fault in inbound else (here, name)
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
         part = fault.strip("/").replace("/", " of ")
@@ -110,8 +104,9 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
         yield from _internals(report)
     yield ""
     viewpoint = Viewpoint(report.datacenter, report.primary_datacenter, report.branches)
-    ranked = root_causes_first(findings_of(report), viewpoint)
-    rows = report.datacenters
+    shown = report.shown()
+    ranked = root_causes_first(shown, viewpoint)
+    rows = tuple(report.routes.values())
     if len(rows) > TABULATED_MAX and not shows_all:
         yield from headline(status_groups(report, ranked))
         yield ""
@@ -120,7 +115,7 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
     yield columnize(
         [head, *(_summary(row, row.datacenter in report.outbound_only) for row in rows)]
     )
-    of_peers = set(report.peering.findings() if report.peering else ())
+    of_peers = {finding for finding, row in shown.items() if row.found_by is FoundBy.PEERING}
     others = [row for row in ranked if (row.root or row.finding) not in of_peers]
     yield from _findings(report, others, shows_all=shows_all)
     troubled = {finding.datacenter for finding, root in ranked if root is None}
@@ -158,7 +153,7 @@ def _findings(
     report: FederationStatus, ranked: Sequence[RankedFinding], *, shows_all: bool
 ) -> Iterator[str]:
     """Yields a paragraph for each root cause. Of many with one cause, only the first ones get theirs."""
-    probes = probed_findings(report, report.datacenter)
+    probes = report.shown()
     consequences: dict[Finding, list[Finding]] = {}
     for finding, root in ranked:
         consequences.setdefault(root or finding, []).extend([finding] if root else [])
@@ -178,7 +173,7 @@ def _findings(
         yield from _folded("there is also", omitted, shows_all=False)
 
 
-def _described(finding: Finding, probe: Probe | None) -> Iterator[str]:
+def _described(finding: Finding, probe: ProbeFinding | None) -> Iterator[str]:
     part = probe.part if probe else finding.cause.component
     label = f"{part} fails" if finding.severity.is_fault else finding.severity.upper()
     yield f"  {label} ({printable(finding.cause.code)}): {printable(finding.reason)}"
@@ -253,11 +248,11 @@ def _replication(status: ReplicationRow) -> str:
             f"index {status.remote_index}, lag {status.lag_indexes} indexes, {status.lag_states} states,"
             f" last success {status.last_success or 'never'}, failures in a row {status.failures_in_a_row}"
         )
-    unreported = ", which does not report on it" if status.problems is None else ""
+    unreported = "" if status.is_checked else ", which does not report on it"
     return f"runs on the leader of this datacenter{unreported}"
 
 
-def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
+def _summary(row: ProbedRoute, is_outbound_only: bool) -> list[str]:
     role = "own" if row.local else "primary" if row.primary else "branch" if row.branch else ""
     roles = ", ".join(filter(None, (role, "outbound-only" if is_outbound_only else "")))
     name = f"{row.datacenter} ({roles})" if roles else row.datacenter
@@ -269,71 +264,72 @@ def _summary(row: DatacenterRow, is_outbound_only: bool) -> list[str]:
         _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
         row.leader or _DASH,
         _servers(row),
-        _gateways(row.gateways),
-        row.hop
-        or ", ".join(failure.part for failure in (*row.problems, *row.findings[:1]))
+        _gateways(row),
+        (row.failure and row.failure.hop)
+        or ", ".join(failure.part for failure in (*row.problems, *row.health_faults[:1]))
         or _DASH,
     ]
 
 
-def _servers(row: DatacenterRow) -> str:
+def _servers(row: ProbedRoute) -> str:
     """Corrects the counts of gossip, which lags, and also takes a server behind a broken route for failed."""
-    returned = sum(server.reachable and server.status == "failed" for server in row.servers)
+    servers = row.probes_of(FoundBy.SERVER)
+    returned = sum(not server.failed_hop and server.status == "failed" for server in servers)
     alive = row.alive_servers + returned
     failed = row.failed_servers - returned
     if not failed:
         return f"{alive} alive"
-    if not row.reachable and row.fault.partition("/")[0] in (Component.GATEWAY, Component.LINK):
+    if row.failure and row.failure.fault.partition("/")[0] in (Component.GATEWAY, Component.LINK):
         return f"{alive + failed} unknown"
     return f"{alive} alive, {failed} failed"
 
 
-def _gateways(gateways: Sequence[GatewayRow]) -> str:
+def _gateways(route: ProbedRoute) -> str:
     """Counts the first hop only. The primary's gateways are that hop only if we have none."""
-    if not gateways:
+    if not (gateways := route.probes_of(FoundBy.GATEWAY)):
         return "none"
     gateways = [gateway for gateway in gateways if gateway.source == gateways[0].source]
     if not any(gateway.used for gateway in gateways):
         return f"0 of {len(gateways)} used"
-    working = sum(gateway.reachable or gateway.lacks_servers for gateway in gateways)
+    working = sum(not gateway.failed_hop or route.lacks_servers(gateway) for gateway in gateways)
     return f"{working} of {len(gateways)} work"
 
 
-def _has_failed_member(row: DatacenterRow) -> bool:
-    members = (*row.servers, *row.gateways)
-    return bool(row.unusable_gateways) or not all(member.reachable for member in members)
+def _has_failed_member(row: ProbedRoute) -> bool:
+    return bool(row.unusable_gateways or row.found_by(FoundBy.SERVER, FoundBy.GATEWAY))
 
 
-def _members(row: DatacenterRow) -> Iterator[str]:
+def _members(row: ProbedRoute) -> Iterator[str]:
     """Yields what the probes of a datacenter's gateways and servers have measured."""
     cells = [
         [
             f"  gateway {gateway.address}",
             gateway.source,
-            _gateway_state(gateway),
+            _gateway_state(row, gateway),
             f"last dial {gateway.last_dial}",
             _milliseconds(gateway.round_trip_ms),
         ]
-        for gateway in row.gateways
+        for gateway in row.probes_of(FoundBy.GATEWAY)
     ]
     lines = [columnize(cells)] if cells else []
-    for server in row.servers:
-        state = "answers" if server.reachable else f"{server.hop} failed"
+    for server in row.probes_of(FoundBy.SERVER):
+        state = f"{server.failed_hop} failed" if server.failed_hop else "answers"
         place = f" at {server.address}" if server.address else ""
         lines.append(f"  server {server.node}{place}: {server.status}, {state}")
-    failed = (gateway for gateway in row.gateways if gateway.reason not in ("", row.reason))
-    lines += (f"  gateway {gateway.address}: {printable(gateway.reason)}" for gateway in failed)
+    said = "", row.failure.reason if row.failure else ""
+    failed = (each for each in row.found_by(FoundBy.GATEWAY) if each.reason not in said)
+    lines += (f"  gateway {each.target}: {printable(each.reason)}" for each in failed)
     lines += (f"  gateway {g.address} is not used: {g.reason}" for g in row.unusable_gateways)
     if lines:
         yield f"\nProbes of {row.datacenter}:"
         yield from lines
 
 
-def _gateway_state(gateway: GatewayRow) -> str:
-    if gateway.lacks_servers:
+def _gateway_state(route: ProbedRoute, gateway: Probe) -> str:
+    if route.lacks_servers(gateway):
         return "leads to no server"
-    if not gateway.reachable:
-        return f"{gateway.hop} failed"
+    if gateway.failed_hop:
+        return f"{gateway.failed_hop} failed"
     return "works" if gateway.used else "answers, but is not used"
 
 

@@ -161,64 +161,16 @@ class CutService(Model):
     remains_in: list[str] = json_field("RemainsIn")
 
 
-class DatacenterProbe(Model):
-    """An object of `federation.links`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    servers: list[models.ServerProbe] = json_field("Servers")
-    gateways: list[models.GatewayProbe] = json_field("Gateways")
-    remote_gateways: list[models.Probe] = json_field("RemoteGateways")
-    problems: list[models.Probe] = json_field("Problems")
-    findings: list[models.Probe] = json_field("Findings")
-    warnings: list[models.Probe] = json_field("Warnings")
-    via: str = json_field("Via")
-    has_peers: bool = json_field("HasPeers")
-    offline: bool = json_field("Offline")
-    last_seen: str | None = json_field("LastSeen")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
-
-
 class DatacenterRow(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
+    datacenter: str = json_field("Datacenter")
     reachable: bool = json_field("Reachable")
     round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    servers: list[models.MemberRow] = json_field("Servers")
-    gateways: list[models.GatewayRow] = json_field("Gateways")
-    remote_gateways: list[models.Probe] = json_field("RemoteGateways")
-    problems: list[models.ProblemRow] = json_field("Problems")
-    findings: list[models.Probe] = json_field("Findings")
-    warnings: list[models.WarningRow] = json_field("Warnings")
     via: str = json_field("Via")
     has_peers: bool = json_field("HasPeers")
     offline: bool = json_field("Offline")
     last_seen: str | None = json_field("LastSeen")
-    gateway_of: str = json_field("GatewayOf")
     primary: bool = json_field("Primary")
     local: bool = json_field("Local")
     branch: bool = json_field("Branch")
@@ -228,20 +180,6 @@ class DatacenterRow(Model):
     failed_servers: int = json_field("FailedServers")
     federation_state: models.StateSummary | None = json_field("FederationState")
     unusable_gateways: list[models.UnusableGateway] = json_field("UnusableGateways")
-    cut_by: list[str] = json_field("CutBy")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
 
 
 class DecidingIntention(Model):
@@ -319,12 +257,14 @@ class FederationStatus(Model):
 
     node: str = json_field("Node")
     primary_datacenter: str = json_field("PrimaryDatacenter")
+    datacenters: list[models.DatacenterRow] = json_field("Datacenters")
+    probes: list[models.Probe] = json_field("Probes")
+    findings: list[models.ProbeFinding] = json_field("Findings")
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
     branches: list[str] = json_field("Branches")
     outbound_only: list[str] = json_field("OutboundOnly")
     often_offline: list[str] = json_field("OftenOffline")
-    datacenters: list[models.DatacenterRow] = json_field("Datacenters")
     datacenter: str = json_field("Datacenter")
     leader: bool = json_field("Leader")
     healthy: bool = json_field("Healthy")
@@ -332,11 +272,7 @@ class FederationStatus(Model):
     replication: models.ReplicationRow | None = json_field("Replication")
     promotion: models.PrimaryStatus | None = json_field("Promotion")
     certificates: list[models.CertificateRow] = json_field("Certificates")
-    remedies: list[list[models.Step]] = json_field("Remedies")
     peering: models.PeeringReport | None = json_field("Peering")
-    namesakes: list[models.NamesakeRow] = json_field("Namesakes")
-    services: list[models.Finding] = json_field("Services")
-    upkeep: list[models.Finding] = json_field("Upkeep")
 
 
 class Finding(Model):
@@ -368,63 +304,6 @@ class FollowPrimaryResult(Model):
     """An object of `federation.follow_primary`."""
 
     changed: bool = json_field("Changed")
-
-
-class GatewayProbe(Model):
-    """An object of `federation.links`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    source: str = json_field("Source")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
-
-
-class GatewayRow(Model):
-    """An object of `federation.status`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    source: str = json_field("Source")
-    gateway_of: str = json_field("GatewayOf")
-    last_dial: str = json_field("LastDial")
-    used: bool = json_field("Used")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
 
 
 class Handover(Model):
@@ -516,7 +395,7 @@ class InvitationSummary(Model):
 
 
 class Lineage(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
     cluster: str = json_field("Cluster")
     generation: int = json_field("Generation")
@@ -622,48 +501,12 @@ class MatrixServer(Model):
     leader: bool = json_field("Leader")
 
 
-class MemberRow(Model):
-    """An object of `federation.status`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    gateway_of: str = json_field("GatewayOf")
-    status: str = json_field("Status")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
-
-
 class MetricSeries(Model):
     """An object of `federation.servers`."""
 
     name: str = json_field("Name")
     unit: str = json_field("Unit")
     points: list[list[Any]] = json_field("Points")
-
-
-class NamesakeRow(Model):
-    """An object of `federation.status`."""
-
-    service: str = json_field("Service")
-    datacenters: list[str] = json_field("Datacenters")
-    fails_over: bool = json_field("FailsOver")
 
 
 class Peer(Model):
@@ -744,14 +587,22 @@ class PrimaryStatus(Model):
 class Probe(Model):
     """An object of `federation.status` and other operations."""
 
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
+    datacenter: str = json_field("Datacenter")
+    kind: str = json_field("Kind")
+    node: str = json_field("Node")
     address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
+    round_trip_ms: float | None = json_field("RoundTripMS")
+    failed_hop: str = json_field("FailedHop")
+    peer: models.Peer | None = json_field("Peer")
+    status: str = json_field("Status")
+    source: str = json_field("Source")
+    last_dial: str = json_field("LastDial")
+    used: bool = json_field("Used")
+
+
+class ProbeFinding(Model):
+    """An object of `federation.status` and other operations."""
+
     hop: str = json_field("Hop")
     datacenter: str = json_field("Datacenter")
     node: str = json_field("Node")
@@ -765,54 +616,31 @@ class Probe(Model):
     steps: list[models.Step] = json_field("Steps")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
+    found_by: str = json_field("FoundBy")
+    seen_from: str = json_field("SeenFrom")
+    target: str = json_field("Target")
+    is_detail: bool = json_field("IsDetail")
+    depends_on: list[str] = json_field("DependsOn")
+    gateway: str = json_field("Gateway")
+    needed_name: str = json_field("NeededName")
+    offered_names: list[str] = json_field("OfferedNames")
 
 
 class ProbeReport(Model):
     """An object of `federation.links`."""
 
-    status: models.ProbeSummary = json_field("Status")
-    gateways: dict[str, list[models.RegisteredGateway]] = json_field("Gateways")
-    replicas: list[models.ReplicaProgress] = json_field("Replicas")
-
-
-class ProbeSummary(Model):
-    """An object of `federation.links`."""
-
     node: str = json_field("Node")
     primary_datacenter: str = json_field("PrimaryDatacenter")
-    datacenters: list[models.DatacenterProbe] = json_field("Datacenters")
+    datacenters: list[models.DatacenterRow] = json_field("Datacenters")
+    probes: list[models.Probe] = json_field("Probes")
+    findings: list[models.ProbeFinding] = json_field("Findings")
     relays: list[str] = json_field("Relays")
     spokes: list[str] = json_field("Spokes")
     branches: list[str] = json_field("Branches")
     outbound_only: list[str] = json_field("OutboundOnly")
     often_offline: list[str] = json_field("OftenOffline")
-
-
-class ProblemRow(Model):
-    """An object of `federation.status`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    gateway_of: str = json_field("GatewayOf")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
+    gateways: dict[str, list[models.RegisteredGateway]] = json_field("Gateways")
+    replicas: list[models.ReplicaProgress] = json_field("Replicas")
 
 
 class PromotionPlan(Model):
@@ -951,7 +779,7 @@ class ReplicationRow(Model):
     remote_index: int = json_field("RemoteIndex")
     lag_states: int = json_field("LagStates")
     lag_indexes: int = json_field("LagIndexes")
-    problems: list[models.Finding] = json_field("Problems")
+    is_checked: bool = json_field("IsChecked")
 
 
 class RootCause(Model):
@@ -995,32 +823,6 @@ class SavedSnapshot(Model):
     time: str = json_field("Time")
     index: int = json_field("Index")
     size_bytes: int = json_field("SizeBytes")
-
-
-class ServerProbe(Model):
-    """An object of `federation.links`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")
 
 
 class ServerRow(Model):
@@ -1144,7 +946,7 @@ class SnapshotsReport(Model):
 
 
 class StateSummary(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
     gateways: int = json_field("Gateways")
     usable_gateways: int = json_field("UsableGateways")
@@ -1177,7 +979,7 @@ class UnknownPeriod(Model):
 
 
 class UnusableGateway(Model):
-    """An object of `federation.status`."""
+    """An object of `federation.status` and other operations."""
 
     address: str = json_field("Address")
     reason: str = json_field("Reason")
@@ -1190,30 +992,3 @@ class UpstreamDeclaration(Model):
     port: int = json_field("Port")
     name_port: int = json_field("NamePort")
     leaves_short_name: bool = json_field("LeavesShortName")
-
-
-class WarningRow(Model):
-    """An object of `federation.status`."""
-
-    reachable: bool = json_field("Reachable")
-    round_trip_ms: float | None = json_field("RoundTripMS")
-    peer: models.Peer | None = json_field("Peer")
-    address: str = json_field("Address")
-    gateway: str = json_field("Gateway")
-    needed_name: str = json_field("NeededName")
-    offered_names: list[str] = json_field("OfferedNames")
-    inbound: bool = json_field("Inbound")
-    gateway_of: str = json_field("GatewayOf")
-    hop: str = json_field("Hop")
-    datacenter: str = json_field("Datacenter")
-    node: str = json_field("Node")
-    kind: str = json_field("Kind")
-    name: str = json_field("Name")
-    part: str = json_field("Part")
-    cause: str = json_field("Cause")
-    severity: str | None = json_field("Severity")
-    reason: str = json_field("Reason")
-    remedy: str = json_field("Remedy")
-    steps: list[models.Step] = json_field("Steps")
-    suspects: list[str] = json_field("Suspects")
-    fault: str = json_field("Fault")

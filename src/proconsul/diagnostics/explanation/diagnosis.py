@@ -31,7 +31,8 @@ from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
 from proconsul.diagnostics.failover import DRAINS, Vacancy, intended_vacancies
 from proconsul.domain.catalog.types import MeshGatewayConfig
-from proconsul.domain.diagnosis.causes import callers, calls, maintenance
+from proconsul.domain.diagnosis.catalog import cause_named
+from proconsul.domain.diagnosis.causes import callers, calls
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
@@ -290,7 +291,10 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
     if not any(map(is_terminating, healthy)):
         return _Leg(connecting, serving)
     behind = external_hop(facts, target)
-    is_failing = behind.has_cause(calls.NO_EXTERNAL_INSTANCE, calls.UNHEALTHY, *maintenance.PLANNED)
+    is_failing = (
+        behind.has_cause(calls.NO_EXTERNAL_INSTANCE, calls.UNHEALTHY)
+        or cause_named(behind.cause).is_planned
+    )
     if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
         return _Leg(connecting, serving)
     return _Leg(connecting, [*serving, behind], is_failing)

@@ -146,7 +146,7 @@ def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[
     if not first or (choices := next_hops(facts, there)) == (there,):
         return hops
     report = _probe_report(facts, here, there).response
-    if not (probe := report and report.status.towards(there)):
+    if not (probe := report and report.towards(there)):
         return hops
     if first == here:
         return with_route(hops, probe)
@@ -163,7 +163,7 @@ def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
         if is_error(found.error, AccessDeniedError) or facts.home != here:
             yield found.unknown_hop(Hop("probes", here), "operator:read")
         return
-    rows = filter(None, map(found.response.status.towards, (there, here)))
+    rows = filter(None, map(found.response.towards, (there, here)))
     if fault := next((fault for row in rows for fault in row.outbound_faults()), None):
         problem = problem_of(fault)
         hop = Hop("federation", there, suspects=problem.suspects)

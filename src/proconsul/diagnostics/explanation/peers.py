@@ -37,9 +37,8 @@ from proconsul.domain.peering.report_names import peer_label
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis
-from proconsul.peering.status.document import decode_peering
 from proconsul.peering.status.facts import names_of
-from proconsul.peering.status.report import PeerRow, quoted
+from proconsul.peering.status.report import PeeringReport, PeerRow, quoted
 from proconsul.rpc import methods
 from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
@@ -108,7 +107,7 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
     if found.error:
         return found.unknown_hop(hop, "peering:read"), None
     try:
-        report = decode_peering(found.response)
+        report = PeeringReport.decoded(found.response)
     except msgspec.DecodeError as error:
         return found._replace(error=str(error)).unknown_hop(hop), None
     row = next((row for row in report.peers if go_lower(row.name) == go_lower(peer)), None)

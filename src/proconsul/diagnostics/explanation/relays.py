@@ -10,7 +10,7 @@ from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.reports import DatacenterProbe
+from proconsul.federation.status.probed_route import ProbedRoute
 from proconsul.rpc import methods
 
 
@@ -27,14 +27,14 @@ def no_relay(here: str, obstacle: str) -> Hop:
     return Hop("relay", here).unknown(calls.NO_RELAY.found(reason))
 
 
-def relay_hop(probe: DatacenterProbe) -> Hop:
+def relay_hop(probe: ProbedRoute) -> Hop:
     """Returns the hop of the relay that the probe has found in use. A detour is not a failure."""
     details = [problem_of(probe.detour).reason] if probe.detour else []
     reason = f"The gateways reach {probe.datacenter} through {probe.via}.{_round_trip(probe)}"
     return Hop("relay", probe.via).works(reason).with_details(details, len(details))
 
 
-def with_route(hops: list[Hop], probe: DatacenterProbe) -> list[Hop]:
+def with_route(hops: list[Hop], probe: ProbedRoute) -> list[Hop]:
     """Returns the hops of a call in the gateway mode `local`, updated with the route in use."""
     found: list[Hop] = []
     for hop in hops:
@@ -51,6 +51,6 @@ def with_route(hops: list[Hop], probe: DatacenterProbe) -> list[Hop]:
     return found
 
 
-def _round_trip(probe: DatacenterProbe) -> str:
+def _round_trip(probe: ProbedRoute) -> str:
     time_ms = round_trip_ms(probe)
     return "" if time_ms is None else f" A round trip between the servers takes {time_ms:.1f} ms."

@@ -23,7 +23,9 @@ from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
 from proconsul.domain.catalog.types import API_GATEWAY
+from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery
+from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.history import DATACENTERS_MAX
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Roles
@@ -43,7 +45,6 @@ from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Empty
 from proconsul.runtime.workers import compute
-from proconsul.util.errors import WireError
 
 ASKED_SPOKES_MAX = 32
 """With more spokes, their routes are taken from the topology, since each would list all gateways."""
@@ -150,6 +151,7 @@ async def _add_routes(
 
 
 async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str, float | None]]:
+    """A datacenter of another release may not be able to say, but its other facts still count."""
     request = ServerReportRequest(datacenter=name, neighbours_only=True)
     timeout_s = max(RESPONSE_TIMEOUT_S, report_timeout_s(len(client.names)))
     response = await client.optional(
@@ -160,11 +162,16 @@ async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str,
     try:
         report = msgspec.json.decode(response.document, type=prepared(ProbeReport))
     except msgspec.DecodeError as error:
-        raise WireError(f"its report cannot be read: {error}") from None
-    return {
-        row.datacenter: (row.via or row.datacenter, round_trip_ms(row))
-        for row in report.status.datacenters
-    }
+        reason = f"The routes in use are unknown, because its report cannot be read: {error}"
+        client.gaps.append(
+            FindingRow.of(
+                requests.CANNOT_PROBE.found(
+                    reason, datacenter=name, remedy=requests.USE_SAME_VERSION
+                )
+            )
+        )
+        return {}
+    return {to: (row.via or to, round_trip_ms(row)) for to, row in report.routes.items()}
 
 
 def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> list[str]:

@@ -20,7 +20,7 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
-from proconsul.federation.status.reports import Disk, Probe
+from proconsul.federation.status.reports import Disk
 from proconsul.runtime.disk_space import RESERVE_BYTES
 
 DISK_LOW_BYTES = 1 << 30
@@ -28,11 +28,14 @@ UNAPPLIED_MAX = 1000
 SNAPSHOT_GRACE_S = 60
 
 
-def advise(overview: Overview, reported: Sequence[Probe] = ()) -> list[FindingRow]:
+def advise(overview: Overview, reported: Sequence[FindingRow] = ()) -> list[FindingRow]:
     """Returns all advice, root causes first. `reported` has the servers' own findings."""
     found = [finding for row in overview.servers for finding in _about_server(overview, row)]
     found = [*_about_quorum(overview), *found, *_about_snapshots(overview)]
-    own = [replace(row.finding(), reason=sentence(row.reason), node="") for row in reported]
+    own = [
+        replace(received_finding(row), reason=sentence(row.reason), datacenter="", node="")
+        for row in reported
+    ]
     if not overview.leader and any(row.cause is storage.SERVER_AWAITED for row in own):
         # Their remedies are chosen without knowing which server has the latest writes.
         superseded = servers.NOT_BOOTSTRAPPED, routes.NO_LEADER, routes.SERVER_UNREACHABLE

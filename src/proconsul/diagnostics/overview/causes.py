@@ -17,13 +17,13 @@ from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, State, problem_of, worst
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import maintenance, routes
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.faults import VIEW, Viewpoint
 from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
-from proconsul.federation.status import blame
-from proconsul.federation.status.reports import HEALTH, Probe
+from proconsul.federation.status.probed_route import FoundBy, ProbeFinding, cuts_calls
 
+HEALTH = FoundBy.HEALTH.value
 _OWN_FINDING = "finding"
 _TITLES = {
     Component.GATEWAY: "The route through a gateway of {} fails",
@@ -83,7 +83,7 @@ def root_causes(
     datacenters: Sequence[rows.MatrixDatacenter],
     links: Sequence[rows.Link],
     *,
-    reported: Mapping[Finding, Probe],
+    reported: Mapping[Finding, ProbeFinding],
     branches: Collection[str] = (),
 ) -> list[RootCause]:
     """Returns the causes, the most urgent first.
@@ -98,8 +98,12 @@ def root_causes(
     ]
     probes = {_with_fault(finding, probe): probe for finding, probe in reported.items()}
     # A row may merely repeat a health check, as that of a gateway in maintenance does.
-    checks = {problem_of(probe): found for found, probe in probes.items() if probe.part == HEALTH}
-    findings = [_finding_of(symptom, checks.get(symptom.problem), home) for symptom in symptoms]
+    checks = {
+        _subject(problem_of(row)): found for found, row in probes.items() if row.part == HEALTH
+    }
+    findings = [
+        _finding_of(symptom, checks.get(_subject(symptom.problem)), home) for symptom in symptoms
+    ]
     ranked = root_causes_first(
         (*probes, *sorted(findings, key=lambda finding: finding.fault)),
         Viewpoint(home, primary, branches),
@@ -119,7 +123,12 @@ def root_causes(
     return sorted(causes, key=lambda cause: cause.state.severity.rank)
 
 
-def _with_fault(finding: Finding, probe: Probe) -> Finding:
+def _subject(row: FindingRow) -> tuple[str, ...]:
+    """Returns what all servers that report one health check have in common. Its effect may differ."""
+    return row.cause, row.datacenter, row.node, row.reason, row.remedy
+
+
+def _with_fault(finding: Finding, probe: ProbeFinding) -> Finding:
     """A failed probe that names no component concerns its whole datacenter."""
     if finding.fault or probe.part == HEALTH:
         return finding
@@ -146,12 +155,10 @@ def _name_faults(ranked: Sequence[RankedFinding]) -> dict[Finding, str]:
     return ids
 
 
-def _of_finding(ranked: RankedFinding, fault: str, probe: Probe) -> _Symptom:
+def _of_finding(ranked: RankedFinding, fault: str, probe: ProbeFinding) -> _Symptom:
     """A health check that a root cause explains is listed there, and leaves its state unchanged."""
     finding = ranked.finding
     problem = problem_of(probe)
-    # A row may name no datacenter, because its position in the report says which one it concerns.
-    problem = replace(problem, datacenter=problem.datacenter or finding.datacenter)
     if ranked.root and probe.part == HEALTH:
         label = f"{finding.cause.code} in {finding.datacenter}"
         return _Symptom(fault, HEALTH, label, state=State.WORKS, problem=problem)
@@ -176,7 +183,7 @@ def _of_links(home: str, links: Sequence[rows.Link]) -> Iterator[_Symptom]:
         if link.problem and link.state not in (State.UNKNOWN, State.OFFLINE):
             fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
             label = f"{link.source} → {link.to}"
-            is_cut = link.state is State.FAILS and blame.cuts_calls(fault)
+            is_cut = link.state is State.FAILS and cuts_calls(fault)
             cut = f"{link.source}/{link.to}" if is_cut else ""
             yield _Symptom(fault, Component.LINK, label, link.state, link.problem, link=cut)
 
@@ -241,7 +248,7 @@ def _cause(
         symptom.problem.cause == routes.DETOUR.code for symptom in own
     ):
         title = f"The link between {place} is broken"
-    elif cause_named(own[0].problem.cause) in maintenance.PLANNED:
+    elif cause_named(own[0].problem.cause).is_planned:
         title = "A gateway is in maintenance"
     elif own[0].problem.cause == routes.SITE_SILENT.code:
         title = f"{place} is silent"

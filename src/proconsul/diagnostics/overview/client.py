@@ -141,8 +141,7 @@ class ProbeClient:
             )
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
-            remedy = investigate("run the same version of proconsul there and on this agent")
-            finding = requests.CANNOT_PROBE.found(reason, remedy=remedy)
+            finding = requests.CANNOT_PROBE.found(reason, remedy=requests.USE_SAME_VERSION)
             return ProbeResult(problem=FindingRow.of(finding))
 
     async def _call(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, sentence
-from proconsul.federation.status.reports import HEALTH, Probe
+from proconsul.federation.status.probed_route import FoundBy, ProbeFinding
 from proconsul.rpc.dialer import DialStage
 
 
@@ -59,20 +59,19 @@ class Freshness(StrEnum):
         }.get(problem.cause, cls.UNREACHABLE)
 
 
-def problem_of(probe: Probe) -> FindingRow:
-    """Returns the finding of a probe that has failed, with its reason as a whole sentence."""
-    reason = probe.reason
+def problem_of(row: ProbeFinding) -> FindingRow:
+    """Returns a finding of a server's report, with its reason as a whole sentence."""
+    reason = row.reason
     # Errors of the network may begin with a name or an address, which must keep its case.
-    if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
-        lead = "The check finds" if probe.part == HEALTH else "The connection fails"
+    if row.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
+        lead = "The check finds" if row.found_by is FoundBy.HEALTH else "The connection fails"
         reason = f"{lead}: {reason}"
     return replace(
-        FindingRow.of(probe.finding(probe.datacenter)),
+        FindingRow.of(row.finding()),
         reason=sentence(reason),
-        hop=probe.hop,
-        part=probe.part,
-        suspects=probe.suspects,
-        fault=probe.fault,
+        hop=row.hop,
+        part=row.part,
+        suspects=row.suspects,
     )
 
 

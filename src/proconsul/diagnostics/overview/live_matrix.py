@@ -21,7 +21,7 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.history import within_limits
 from proconsul.domain.federation.remedies import look_there
 from proconsul.federation.status.coverage import Coverage, report_timeout_s
-from proconsul.federation.status.reports import ProbeSummary
+from proconsul.federation.status.reports import NO_PROBES, ProbeSummary
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 REFRESH_S = 2.0
@@ -119,7 +119,7 @@ class LiveMatrix:
         """Adds and removes datacenters. Our own probe report also knows those without a living server."""
         home = self._client.home
         probe_report = self._observations.get(home, Observation()).probe_report
-        probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
+        probed = [row.datacenter for row in probe_report.datacenters] if probe_report else []
         names = [home, *sorted({*self._listed, *probed, *self._last_seen} - {home})]
         wanted = set(within_limits(names, set(self._own_status().branches)))
         self.omitted = len(names) - len(wanted)
@@ -132,7 +132,7 @@ class LiveMatrix:
 
     def _own_status(self) -> ProbeSummary:
         own = self._observations.get(self._client.home, Observation()).probe_report
-        return own.status if own else ProbeSummary("", "", ())
+        return own or NO_PROBES
 
     def _throttle(self) -> None:
         """Sets the pauses. Our own report notices outages, and which datacenters have returned."""

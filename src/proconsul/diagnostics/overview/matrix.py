@@ -27,8 +27,8 @@ from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.federation.status.coverage import neighbours
-from proconsul.federation.status.reports import DatacenterProbe, ProbeReport, ProbeSummary
-from proconsul.federation.status.summary import probed_findings
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute
+from proconsul.federation.status.reports import NO_PROBES, ProbeReport, ProbeSummary
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.clock import rfc3339
 from proconsul.util.defaults import STATUS_CONCURRENCY
@@ -50,8 +50,8 @@ class Observation(Struct, frozen=True):
     last_seen: float = 0.0
     """When it last responded to a server of the agent's datacenter, in Unix seconds; 0 if that is unknown."""
 
-    def towards(self, datacenter: str) -> DatacenterProbe | None:
-        return self.probe_report.status.towards(datacenter) if self.probe_report else None
+    def towards(self, datacenter: str) -> ProbedRoute | None:
+        return self.probe_report.towards(datacenter) if self.probe_report else None
 
 
 class Matrix(Struct, frozen=True):
@@ -91,8 +91,12 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
     names = sorted(observations)
     own = observations[home]
     outside = own if own.view is Freshness.LIVE else Observation()
-    status = own.probe_report.status if own.probe_report else ProbeSummary("", "", ())
-    away = {row.datacenter: problem_of(row) for row in status.datacenters if row.offline}
+    status = own.probe_report or NO_PROBES
+    away = {
+        name: problem_of(route.failure)
+        for name, route in status.routes.items()
+        if route.offline and route.failure
+    }
     datacenters = []
     links = []
     hashes = []
@@ -107,9 +111,9 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
             observation = Observation(
                 Freshness.OFFLINE, away[name], last_seen=observation.last_seen
             )
-        elif name != home and is_overdue and probe and probe.is_cut:
+        elif name != home and is_overdue and probe and probe.failure and probe.is_cut:
             observation = replace(
-                observation, view=Freshness.UNREACHABLE, problem=problem_of(probe)
+                observation, view=Freshness.UNREACHABLE, problem=problem_of(probe.failure)
             )
         datacenter = _datacenter(name, observation, outside, now)
         outgoing = [
@@ -130,7 +134,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         status.outbound_only,
         status.often_offline,
     )
-    reported = probed_findings(status, home) if own.view is Freshness.LIVE else {}
+    reported = status.shown() if own.view is Freshness.LIVE else {}
     causes = root_causes(
         home, primary, datacenters, links, reported=reported, branches=status.branches
     )
@@ -152,7 +156,7 @@ def _targets(
     if home in status.branches:
         return set()
     report = observations[source].probe_report
-    probed = {row.datacenter for row in report.status.datacenters} & names if report else set()
+    probed = {row.datacenter for row in report.datacenters} & names if report else set()
     if not status.datacenters and len(names) > STATUS_CONCURRENCY:
         return probed  # The topology is not known yet, and all pairs would be too many.
     topology = Topology(relays=status.relays, spokes=status.spokes)
@@ -214,7 +218,7 @@ def _datacenter(
         *_evaluate(observation, probe, (*servers, *gateways, *replication), outside.towards(name)),
         name=name,
         view=observation.view,
-        seen_from=probe_report.status.node if probe_report else "",
+        seen_from=probe_report.node if probe_report else "",
         seen_at=rfc3339(observation.seen_at),
         age_seconds=max(0, int(now - observation.seen_at)) if observation.seen_at else None,
         leader=leader,
@@ -245,7 +249,7 @@ def _unobserved(
 def _replication(name: str, observation: Observation) -> list[rows.MatrixReplication]:
     if observation.probe_report is None:
         return []
-    to_primary = observation.towards(observation.probe_report.status.primary_datacenter)
+    to_primary = observation.towards(observation.probe_report.primary_datacenter)
     kinds = [
         rows.replication(replica, name, to_primary) for replica in observation.probe_report.replicas
     ]
@@ -261,27 +265,27 @@ def _replication(name: str, observation: Observation) -> list[rows.MatrixReplica
 
 def _evaluate(
     observation: Observation,
-    probe: DatacenterProbe | None,
+    probe: ProbedRoute | None,
     parts: Sequence[rows.MatrixRow],
-    outside: DatacenterProbe | None,
+    outside: ProbedRoute | None,
 ) -> rows.Evaluation:
     """`outside` is our datacenter's probe, which has also compared the beliefs of both."""
     if observation.view is Freshness.OFFLINE:
         return State.OFFLINE, observation.problem
-    if probe and not probe.reachable:
-        is_near = probe.reach is ProbeReach.FIRST_GATEWAY
-        return State.UNKNOWN if is_near else State.FAILS, problem_of(probe)
+    if probe and probe.failure:
+        is_near = probe.failure.reach is ProbeReach.FIRST_GATEWAY
+        return State.UNKNOWN if is_near else State.FAILS, problem_of(probe.failure)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
     if observation.view is Freshness.LIVE and observation.probe_report:
-        status = observation.probe_report.status
-        for row in status.datacenters:
+        status = observation.probe_report
+        for row in status.routes.values():
             if row is not probe and row.datacenter in status.branches:
                 continue  # Only that branch claims that it cannot reach this datacenter.
-            if own := [fault for fault in row.problems if fault.inbound or row is probe]:
+            if own := row.problems if row is probe else row.found_by(FoundBy.RETURN_ROUTE):
                 return State.DEGRADED, problem_of(own[0])
-    if outside and outside.findings:
-        return State.DEGRADED, problem_of(outside.findings[0])
+    if outside and outside.health_faults:
+        return State.DEGRADED, problem_of(outside.health_faults[0])
     if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
         return rows.WORKS
     is_lost = observation.view is Freshness.UNREACHABLE and probe is None

@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.findings import Freshness, State, problem_of
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.causes import health, maintenance, routes
+from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.causes.replication import NOT_LEADER
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication, token_hint
 from proconsul.domain.diagnosis.route_cause import ProbeReach
-from proconsul.federation.status.reports import DatacenterProbe, RegisteredGateway, ReplicaProgress
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute
+from proconsul.federation.status.reports import RegisteredGateway, ReplicaProgress
 
 Evaluation = tuple[State, FindingRow | None]
 WORKS: Evaluation = (State.WORKS, None)
@@ -72,46 +73,44 @@ class MatrixDatacenter(MatrixRow, frozen=True):
     has_peers: bool = False
 
 
-def round_trip_ms(probe: DatacenterProbe) -> float | None:
+def round_trip_ms(route: ProbedRoute) -> float | None:
     """Returns the fastest call. The others may have waited behind the handshakes of the same probe report."""
-    times = [row.round_trip_ms for row in (probe, *probe.servers) if row.round_trip_ms is not None]
-    return min(times, default=None)
+    times = (route.round_trip_ms, *(row.round_trip_ms for row in route.probes_of(FoundBy.SERVER)))
+    return min((time for time in times if time is not None), default=None)
 
 
-def evaluate_link(probe: DatacenterProbe) -> Evaluation:
+def evaluate_link(route: ProbedRoute) -> Evaluation:
     """Evaluates the route from one datacenter to another."""
-    if probe.offline:
-        return State.OFFLINE, problem_of(probe)
-    if faults := probe.outbound_faults():
-        return State.FAILS, problem_of(faults[0])
-    if probe.detour:
-        return State.DEGRADED, problem_of(probe.detour)
-    for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
-        if not part.reachable:
-            return State.DEGRADED, problem_of(part)
-    return WORKS
+    if faults := route.outbound_faults():
+        return State.OFFLINE if route.offline else State.FAILS, problem_of(faults[0])
+    members = *(() if route.is_direct else route.local_gateways()), *route.probes_of(FoundBy.SERVER)
+    warning = route.detour or next(filter(None, map(route.failure_of, members)), None)
+    return (State.DEGRADED, problem_of(warning)) if warning else WORKS
 
 
-def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[MatrixServer]:
+def servers(route: ProbedRoute, leader: str, *, from_inside: bool) -> list[MatrixServer]:
     """Evaluates the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
-    for server in sorted(probe.servers, key=lambda server: server.node):
-        state = State.FAILS if from_inside or server.reach is ProbeReach.SERVER else State.UNKNOWN
-        evaluation = WORKS if server.reachable else (state, problem_of(server))
+    for server in sorted(route.probes_of(FoundBy.SERVER), key=lambda server: server.node):
+        evaluation = WORKS
+        if failure := route.failure_of(server):
+            is_known = from_inside or failure.reach is ProbeReach.SERVER
+            evaluation = State.FAILS if is_known else State.UNKNOWN, problem_of(failure)
         rows.append(MatrixServer(*evaluation, server.node, server.address, server.node == leader))
     return rows
 
 
 def own_gateways(
-    probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
+    route: ProbedRoute, registered: Sequence[RegisteredGateway]
 ) -> list[MatrixGateway]:
     """Evaluates gateways by the probes of their own datacenter, which notice a failure before the checks
     do."""
-    failed = {row.address: problem_of(row) for row in probe.local_gateways() if not row.reachable}
+    failures = filter(None, map(route.failure_of, route.local_gateways()))
+    failed = {row.target: problem_of(row) for row in failures}
     rows = [
         gateway_row(gateway, (State.FAILS, failed[gateway.address]))
         if gateway.address in failed
-        else gateway_row(gateway, _checked(gateway, probe))
+        else gateway_row(gateway, _checked(gateway, route))
         for gateway in registered
     ]
     gone = sorted(failed.keys() - {gateway.address for gateway in registered})
@@ -121,24 +120,23 @@ def own_gateways(
 
 
 def far_gateways(
-    probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
+    route: ProbedRoute, registered: Sequence[RegisteredGateway]
 ) -> list[MatrixGateway]:
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
-    if not probe.is_cut or probe.reach is ProbeReach.SERVER:
-        return [gateway_row(gateway, _checked(gateway, probe)) for gateway in registered]
-    are_gone = probe.cause in (*routes.SILENCES, routes.SITE_SILENT.code)
-    evaluation = (State.FAILS if are_gone else State.UNKNOWN, problem_of(probe))
-    last = [RegisteredGateway("", "", row.address, row.address) for row in probe.remote_gateways]
+    failure = route.failure
+    if not failure or failure.reach in (ProbeReach.SERVER, ProbeReach.RESPONSE):
+        return [gateway_row(gateway, _checked(gateway, route)) for gateway in registered]
+    evaluation = (State.FAILS if failure.is_silence else State.UNKNOWN, problem_of(failure))
+    asked = route.probes_of(FoundBy.REMOTE_GATEWAY)
+    last = [RegisteredGateway("", "", row.address, row.address) for row in asked]
     return [gateway_row(gateway, evaluation) for gateway in registered or last]
 
 
-def _checked(gateway: RegisteredGateway, probe: DatacenterProbe) -> Evaluation:
+def _checked(gateway: RegisteredGateway, route: ProbedRoute) -> Evaluation:
     if not gateway.failing_check:
         return WORKS
-    for warning in probe.warnings:
-        finding = warning.finding(probe.datacenter)
-        if finding.cause in maintenance.PLANNED and finding.node == gateway.node:
-            return State.FAILS, problem_of(warning)
+    if planned := route.maintenance_of(gateway.node):
+        return State.FAILS, problem_of(planned)
     reason = f"A check of the gateway on {gateway.node} is critical. {gateway.failing_check}"
     return State.FAILS, FindingRow.of(health.GATEWAY_UNHEALTHY.found(reason))
 
@@ -151,7 +149,7 @@ def gateway_row(gateway: RegisteredGateway, evaluation: Evaluation) -> MatrixGat
 
 
 def replication(
-    replica: ReplicaProgress, datacenter: str, to_primary: DatacenterProbe | None
+    replica: ReplicaProgress, datacenter: str, to_primary: ProbedRoute | None
 ) -> MatrixReplication:
     """Evaluates one kind. Its blocking query may not have noticed yet that the primary is cut off."""
     known = (replica.kind, replica.index, replica.last_success)
@@ -159,8 +157,8 @@ def replication(
     if not replica.running:
         problem = FindingRow.of(NOT_LEADER.found())
         return MatrixReplication(State.UNKNOWN, problem, *known)
-    if to_primary is not None and to_primary.is_cut:
-        return MatrixReplication(State.FAILS, problem_of(to_primary), *known)
+    if to_primary and to_primary.failure and to_primary.is_cut:
+        return MatrixReplication(State.FAILS, problem_of(to_primary.failure), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
         finding = replace(diagnose_replication(error, datacenter), reason=reason)

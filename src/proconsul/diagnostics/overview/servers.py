@@ -26,7 +26,7 @@ from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.federation.status.collector import SERVERS_MAX
-from proconsul.federation.status.reports import Probe, ServerDetails
+from proconsul.federation.status.reports import ServerDetails
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
@@ -44,7 +44,7 @@ class ServerOverviews:
     async def get(self, datacenter: str) -> Overview:
         """Returns the present overview, or the last one with its age if the datacenter is silent."""
         peers = await self._client.peers(datacenter)
-        findings: list[Probe] = []
+        findings: list[FindingRow] = []
         if peers.problem:
             # A server that has seen no leader since its start refuses even stale reads.
             details = (await self._client.details(datacenter, "")).value
@@ -64,7 +64,7 @@ class ServerOverviews:
 
     async def _collect(
         self, datacenter: str, peers: list[RaftServer]
-    ) -> tuple[Overview, list[Probe]]:
+    ) -> tuple[Overview, list[FindingRow]]:
         """Returns the overview without advice, and the servers' own findings."""
         calls: list[Coroutine[Any, Any, Any]] = [
             self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter, stale=False),

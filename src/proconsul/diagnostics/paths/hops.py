@@ -14,7 +14,7 @@ from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import FindingRow
-from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.probed_route import Probe, ProbeFinding
 from proconsul.rpc import dialer
 from proconsul.util.address import is_ip
 
@@ -44,35 +44,38 @@ def failed(hop: Hop, problem: FindingRow) -> Hop:
     return replace(hop, suspects=problem.suspects).fails(received_finding(problem))
 
 
-def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[Hop]:
+def connection_hops(
+    probe: Probe, failure: ProbeFinding | None, gateway: str, here: str
+) -> list[Hop]:
     """Returns the hops up to the first that fails. `gateway` is empty for a direct connection."""
-    hops = list(_passed(probe, gateway, here, there))
-    if probe.reachable:
+    hops = list(_passed(probe, failure, gateway, here))
+    if failure is None:
         return hops
-    failing = "dns" if probe.cause == routes.UNRESOLVED.code else _FAILING.get(probe.hop)
-    if gateway and failing == "tls" and probe.cause in _BEFORE_ANY_ANSWER:
+    failing = "dns" if failure.cause == routes.UNRESOLVED.code else _FAILING.get(failure.hop)
+    if gateway and failing == "tls" and failure.cause in _BEFORE_ANY_ANSWER:
         failing = "sni"
     for position, hop in enumerate(hops):
         if hop.hop == failing:
-            is_gone = probe.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
-            last = Hop("remote-gateway", there) if is_gone else hop
-            if probe.cause == routes.RELAY_UNREACHABLE.code:
+            is_gone = failure.cause == routes.REMOTE_GATEWAY_UNREACHABLE.code
+            last = Hop("remote-gateway", probe.datacenter) if is_gone else hop
+            if failure.cause == routes.RELAY_UNREACHABLE.code:
                 last = Hop("relay", here)
-            return [*hops[:position], failed(last, problem_of(probe))]
-    return [failed(Hop("route", here), problem_of(probe))]
+            return [*hops[:position], failed(last, problem_of(failure))]
+    return [failed(Hop("route", here), problem_of(failure))]
 
 
-def _passed(probe: Probe, gateway: str, here: str, there: str) -> Iterator[Hop]:
+def _passed(probe: Probe, failure: ProbeFinding | None, gateway: str, here: str) -> Iterator[Hop]:
     """Yields all hops, each with its text for success."""
     peer = probe.peer
+    there = probe.datacenter
     address = gateway or probe.address
     yield Hop("dns", here).works(_lookup(address, probe))
     kind = "gateway" if gateway else "server"
     yield Hop("tcp", here).works(f"The {kind} at {address} accepts the connection.")
     if gateway:
-        name = peer.server_name if peer else probe.needed_name or "the name"
+        name = peer.server_name if peer else (failure and failure.needed_name) or "the name"
         yield Hop("sni", there).works(f"The gateways route {name} to a server.")
-    yield _tls(Hop("tls", there), probe)
+    yield _tls(Hop("tls", there), probe, failure)
     if gateway:
         yield Hop("alpn", there).works(f"Both sides agree on {dialer.Purpose.RPC_SINGLE.alpn}.")
     yield Hop("rpc", there).works(f"Status.Ping is answered in {probe.round_trip_ms or 0:.1f} ms.")
@@ -87,12 +90,12 @@ def _lookup(address: str, probe: Probe) -> str:
     return f"{host} is an IP address and needs no lookup."
 
 
-def _tls(hop: Hop, probe: Probe) -> Hop:
+def _tls(hop: Hop, probe: Probe, failure: ProbeFinding | None) -> Hop:
     peer = probe.peer
     if peer is None:
-        lines = [f"needed name: {probe.needed_name}"] if probe.needed_name else []
+        lines = [f"needed name: {failure.needed_name}"] if failure and failure.needed_name else []
         reason = "The connection is set up without an error of TLS."
-        names = probe.offered_names
+        names = failure.offered_names if failure else ()
     elif peer.server_name:
         lines = [f"requested name: {peer.server_name}"]
         names = peer.names

@@ -27,7 +27,7 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.peering.report_names import peer_label
 from proconsul.federation.status.coverage import Coverage
-from proconsul.federation.status.reports import DatacenterProbe, Probe, ServerProbe
+from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute
 
 
 class PathTest:
@@ -109,7 +109,7 @@ class PathTest:
         if reply.value is None:
             assert reply.problem is not None
             return [_path(there, [_unknown_hop(Hop("source", here), reply.problem)])]
-        status = reply.value.status
+        status = reply.value
         source = Hop("source", here).works(f"The server {status.node} makes the connection.")
         probe = status.towards(there)
         if probe is None and here in status.branches:
@@ -127,29 +127,28 @@ class PathTest:
         if there != here and not probe.is_direct:
             # The primary's gateways matter only if our own are missing or broken.
             local = probe.local_gateways()
-            for gateway in local if any(row.reachable for row in local) else probe.gateways:
+            works = not all(map(probe.failure_of, local))
+            for gateway in local if works else probe.probes_of(FoundBy.GATEWAY):
                 hops = [source, *self._connection(gateway, gateway.address, probe)]
                 paths.append(_path(f"{there} through gateway {gateway.address}", hops, "extra"))
         return paths
 
     async def _to_servers(
-        self, source: Hop, probe: DatacenterProbe, *, from_branch: bool
+        self, source: Hop, probe: ProbedRoute, *, from_branch: bool
     ) -> list[Path]:
         here = self._here
         there = probe.datacenter
         node = self._to.server
-        servers = [server for server in probe.servers if node in {"", server.node}]
+        known = probe.probes_of(FoundBy.SERVER)
+        servers = [server for server in known if node in {"", server.node}]
         if not servers:
             reason = f"the servers of {here} know no such server in {there}"
             problem = FindingRow.of(requests.NO_SUCH_SERVER.found(reason))
-            if not probe.servers and not probe.reachable:
-                problem = problem_of(probe)
+            if not known and probe.failure:
+                problem = problem_of(probe.failure)
             return [_path(there, [source, failed(Hop("route", here), problem)])]
-        last = (
-            [await self._accepted(probe, from_branch=from_branch)]
-            if any(row.reachable for row in servers)
-            else []
-        )
+        has_arrived = not all(map(probe.failure_of, servers))
+        last = [await self._accepted(probe, from_branch=from_branch)] if has_arrived else []
         return [
             _path(
                 f"server {server.node} in {there}",
@@ -158,21 +157,22 @@ class PathTest:
             for server in servers
         ]
 
-    def _connection(self, row: Probe, gateway: str, probe: DatacenterProbe) -> list[Hop]:
-        hops = connection_hops(row, gateway, self._here, probe.datacenter)
+    def _connection(self, row: Probe, gateway: str, probe: ProbedRoute) -> list[Hop]:
+        hops = connection_hops(row, probe.failure_of(row), gateway, self._here)
         names = [hop.hop for hop in hops]
         if probe.via and "sni" in names:
             hops.insert(names.index("sni"), relay_hop(probe))
         return hops
 
-    async def _accepted(self, probe: DatacenterProbe, *, from_branch: bool) -> Hop:
+    async def _accepted(self, probe: ProbedRoute, *, from_branch: bool) -> Hop:
         """Evaluates whether the destination serves a call that has arrived."""
         there = probe.datacenter
         hop = Hop("rights", there)
-        if probe.cause == routes.ACL.code:
-            return failed(hop, problem_of(probe))
-        if probe.cause == routes.NO_LEADER.code and not self._to.server:
-            return failed(Hop("leader", there), problem_of(probe))
+        failure = probe.failure
+        if failure and failure.cause == routes.ACL.code:
+            return failed(hop, problem_of(failure))
+        if failure and failure.cause == routes.NO_LEADER.code and not self._to.server:
+            return failed(Hop("leader", there), problem_of(failure))
         if not self._to.server and (faults := probe.outbound_faults()):
             return failed(Hop("federation", there), problem_of(faults[0]))
         if from_branch:
@@ -188,13 +188,17 @@ class PathTest:
         return conclude(received_finding(problem))
 
 
-def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
+def _gateway(server: Probe, probe: ProbedRoute) -> str:
     """Returns the gateway of the call to a server, as it is registered; "" for a direct call."""
-    if (peer := server.peer) is None:
+    if failure := probe.failure_of(server):
         # The explanation may have been taken from the probe of a gateway.
-        same = (row.address for row in probe.gateways if row.reason and row.reason in server.reason)
-        return server.gateway or next(same, "")
-    same = (row.address for row in probe.gateways if row.peer and row.peer.address == peer.address)
+        failures = probe.found_by(FoundBy.GATEWAY)
+        same = (row.target for row in failures if row.reason and row.reason in failure.reason)
+        return failure.gateway or next(same, "")
+    if (peer := server.peer) is None:
+        return ""
+    gateways = probe.probes_of(FoundBy.GATEWAY)
+    same = (row.address for row in gateways if row.peer and row.peer.address == peer.address)
     return next(same, peer.address) if peer.alpn else ""
 
 

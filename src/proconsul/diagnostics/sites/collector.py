@@ -14,16 +14,17 @@ from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import health, maintenance, routes
+from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 from proconsul.domain.diagnosis.site_report import (
-    MAY_NAME_SERVICES,
     FindingsReport,
     FindingsRequest,
     RankedRow,
     SiteFindings,
     SiteReport,
+    concerned_site,
+    may_name_services,
 )
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate, look_there
@@ -127,7 +128,7 @@ class SiteCollector:
                 found[name] += _merged(own, of_route)
         # A site that has never connected has no list, so the primary's list has what concerns it.
         for row in reports.get(primary, SiteReport()).about_others:
-            site = row.datacenter if row.datacenter in known else primary
+            site = concerned_site(row.datacenter, primary, primary, known)
             if site in found:
                 found[site].append(received(row, row.datacenter))
         return found
@@ -223,7 +224,7 @@ class SiteCollector:
         if finding.peer and not authorizer.peering_read():
             remedy = investigate('ask again with a token that has peering = "read"')
             return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
-        if finding.peer and row.cause in MAY_NAME_SERVICES and not authorizer.reads_all("service"):
+        if finding.peer and may_name_services(row.cause) and not authorizer.reads_all("service"):
             remedy = investigate("ask again with a global token that reads all services")
             return replace(finding, reason=finding.cause.description, remedy=remedy)
         if site == self._context.datacenter:
@@ -272,9 +273,7 @@ def _merged(own: Sequence[Finding], of_route: Sequence[Finding]) -> list[Finding
 def _may_be_cut(report: SiteReport) -> bool:
     """Returns True if a broken route would explain one of the site's findings, or may follow from one."""
     causes = {cause_named(row.cause) for row in report.findings}
-    return any(
-        cause in maintenance.PLANNED or ancestors(cause) & {*routes.CUTS} for cause in causes
-    )
+    return any(cause.is_planned or ancestors(cause) & {*routes.CUTS} for cause in causes)
 
 
 def _site(name: str, findings: Sequence[Finding], reports: bool, seen_s: float) -> SiteFindings:

@@ -21,15 +21,15 @@ from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.catalog.types import API_GATEWAY
-from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.catalog import cause_named, received_finding
 from proconsul.domain.diagnosis.causes import health, routes
-from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     MEMBER_LIMITS,
-    UPKEEP,
     SiteReport,
     SiteReportRequest,
+    concerned_site,
 )
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
@@ -216,7 +216,7 @@ class OwnSite:
         nodes = self._context.config.identity.node_name, *self._other_servers()
         results = await run_concurrently("servers", map(of_server, nodes))
         rows = (FindingRow.of(finding) for found in results for finding in found)
-        return tuple(row for row in rows if row.cause in UPKEEP)
+        return tuple(row for row in rows if cause_named(row.cause).is_upkeep)
 
     def _other_servers(self) -> list[str]:
         nodes = {peer.node for peer in self._parts.views.peers().servers or ()}
@@ -247,11 +247,13 @@ class OwnSite:
         context = self._context
         here = context.datacenter
         inspection = await parts.reporter.inspection(is_quiet=False)
-        found = [row.finding(here) for row in inspection.findings]
-        for row in inspection.warnings:
-            finding = row.finding(row.datacenter or here)
-            is_lowered = finding.severity.is_fault
-            found.append(replace(finding, severity=Severity.WARNING) if is_lowered else finding)
+        found = list(inspection.found())
+        named = {finding.datacenter for finding in found} - {""}
+        primary = context.config.identity.primary_datacenter
+        found = [
+            replace(row, datacenter=concerned_site(row.datacenter, here, primary, named))
+            for row in found
+        ]
         found += await self._upkeep()
         found += self._detours()
         if context.is_leader:

@@ -15,8 +15,7 @@ from contextlib import suppress
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.federation.status.coverage import Coverage
-from proconsul.federation.status.reports import HEALTH
-from proconsul.federation.status.summary import probed_findings
+from proconsul.federation.status.probed_route import FoundBy
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
 
@@ -78,8 +77,8 @@ class RouteProbes:
             log.debug("failed to probe the routes to sites: error=%s", error)
         else:
             found = {row.datacenter: [] for row in status.datacenters}
-            for finding, probe in probed_findings(status, status.datacenter).items():
-                if probe.part != HEALTH:  # The sites report these themselves.
+            for finding, row in status.shown().items():
+                if row.found_by is not FoundBy.HEALTH:  # The sites report these themselves.
                     found[finding.datacenter].append(finding)
         self.forget(names)
         self._probed_at |= dict.fromkeys(names, started)

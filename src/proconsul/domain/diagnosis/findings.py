@@ -88,6 +88,20 @@ class Cause(Struct, frozen=True, eq=False):
     """True if these causes explain it only when they are known to concern the same machine."""
     reported_as: str = ""
     """The name in reports, if a public report uses the ID of another cause for this one."""
+    is_upkeep: bool = False
+    """True if a server finds it by looking at itself, and no probe does before calls fail."""
+    is_planned: bool = False
+    """True if an operator has taken something out of service on purpose."""
+    is_tolerated: bool = False
+    """True if it is a choice that a command points out, but that does not change its exit status."""
+    branch_may_report: bool = False
+    """True if a branch may name it about itself. Its remedy must then disclose no secret, and have no command
+    for another site. Other causes of a branch are shown as `branch-reports`."""
+    may_name_services: bool = True
+    """For a finding about a peer, False if its texts never list services. Otherwise only a token that reads
+    all services gets them."""
+    title: str = ""
+    """The heading of its root cause in the matrix, if its component would mislead. `{}` is the place."""
 
     @property
     def code(self) -> str:
@@ -169,7 +183,7 @@ class Finding(Struct, frozen=True, kw_only=True):
 class FindingRow(ReportRecord, frozen=True, kw_only=True):
     """The JSON form of a finding in all reports. `catalog.received_finding` converts it back.
 
-    Probes and hops extend it, and have no `cause` if they work. A field that does not apply is empty.
+    Hops extend it, and have no `cause` if they work. A field that does not apply is empty.
     """
 
     hop: str = ""
@@ -183,7 +197,7 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
     """A label for the part that is at fault."""
     cause: str = ""
     severity: Severity | None = None
-    """None if it works, and in the probes of routes that servers exchange."""
+    """None in a hop that works."""
     reason: str = ""
     remedy: str = ""
     """The text of `steps`, without a capital letter or a final full stop."""
@@ -225,6 +239,11 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
             steps=finding.remedy,
             fault=finding.fault,
         )
+
+    @property
+    def is_fault(self) -> bool:
+        """True if a report with this finding is not healthy."""
+        return self.severity is not None and self.severity.is_fault
 
     @property
     def advice(self) -> str:

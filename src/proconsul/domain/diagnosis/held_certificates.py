@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from datetime import datetime
 from typing import Annotated
 
 import msgspec
@@ -124,7 +123,3 @@ class CertificateRow(ReportRecord, frozen=True):
     valid_until: str
     ends_soon: bool
     problem: FindingRow | None = None
-
-    def has_expired(self, now_s: float) -> bool:
-        """Returns True if it has ended by `now_s`, in Unix seconds."""
-        return self.ends_soon and datetime.fromisoformat(self.valid_until).timestamp() <= now_s

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
@@ -26,3 +30,9 @@ def diagnose_replication(reason: str, datacenter: str = "this datacenter") -> Fi
     else:
         cause = replication.TOKEN if token_hint(reason) else replication.FAILS
     return cause.found(reason, datacenter=datacenter)
+
+
+def out_of_sync(kinds: Sequence[str], datacenter: str, error: str) -> Finding:
+    """Returns the finding for the kinds of data whose replication fails with this error."""
+    reason = f"the copy of {', '.join(kinds)} in {datacenter} is not in sync: {error}"
+    return replace(diagnose_replication(error, datacenter), reason=reason, datacenter=datacenter)

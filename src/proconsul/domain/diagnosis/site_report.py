@@ -6,6 +6,7 @@ Consul has none of these types. No decision about access or routes rests on them
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Container
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -13,14 +14,11 @@ from msgspec import field
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
+from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import (
-    certificates,
     health,
     peering,
-    routes,
     services,
-    snapshots,
-    storage,
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.options import QueryOptions
@@ -38,35 +36,24 @@ class ReportLimits(NamedTuple):
 MEMBER_LIMITS = ReportLimits(findings=100, down=1000, paths=2000, serving=20_000)
 BRANCH_LIMITS = ReportLimits(findings=40, down=64, paths=128, serving=512)
 
-UPKEEP = frozenset(
-    cause.code
-    for cause in (
-        storage.DISK_LOW,
-        snapshots.FAIL,
-        snapshots.OVERDUE,
-        certificates.EXPIRES,
-        certificates.BRANCH_ROOT_EXPIRES,
-        routes.BRANCH_ROOT_EXPIRED,
-    )
-)
-"""The causes that a server finds by looking at itself. No probe finds them before calls fail."""
 
-MAY_NAME_SERVICES = frozenset(
-    cause.code
-    for cause in (
-        health.BRANCH_REPORTS,
-        peering.BAD_CHAIN,
-        peering.EXPORT_REFUSED,
-        peering.EXPORT_TRUNCATED,
-        peering.IMPORT_REFUSED,
-        peering.NO_GATEWAY,
-        peering.NO_INTENTION,
-        peering.NO_PEER_GATEWAY,
-        peering.NOT_EXPORTED,
-        peering.NOT_IMPORTED,
-    )
-)
-"""The causes of a peer's findings whose texts list services. Their reader must be able to read all."""
+def may_name_services(code: str) -> bool:
+    """Returns True if the reader of a peer's finding with this cause must be able to read all services."""
+    return cause_named(code, peering).may_name_services
+
+
+def concerned_site(named: str, sender: str, primary: str, known: Container[str]) -> str:
+    """Returns the site at which a received finding is shown. `named` is the one that its sender has named.
+
+    Only the primary may report about others, because it alone knows whose shared keys lag, or whose new
+    machine it refuses. Any other sender could hide its own faults, or invent those of another site.
+
+        sender        named               shown at
+        the primary   a known site        that site
+        the primary   an unknown site     the primary
+        shop1         any site            shop1
+    """
+    return named if sender == primary and named in known else sender
 
 
 class FailedPart(StrEnum):
@@ -105,7 +92,7 @@ class SiteReportRequest(GoStruct, frozen=True):
 
     min_query_index: int = 0
     only_services: bool = False
-    """Skips the inspection of the machines. The report then has only the findings in `UPKEEP`."""
+    """Skips the inspection of the machines. The report then has only the findings about upkeep."""
     only_server: bool = False
     """Asks for the findings that only this server can make. Servers of the same datacenter set it."""
 
@@ -196,7 +183,8 @@ class FindingsReport(ReportRecord, frozen=True):
 
     def about_upkeep(self) -> list[RankedRow]:
         """Returns the findings about disks, certificates and snapshots, the most urgent first."""
-        found = [row for site in self.sites for row in site.findings if row.cause in UPKEEP]
+        rows = (row for site in self.sites for row in site.findings)
+        found = [row for row in rows if cause_named(row.cause).is_upkeep]
         return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)
 
 

@@ -382,3 +382,9 @@ def enrol_again(datacenter: str, node: str, roles: Sequence[str] = ()) -> Remedy
     flags = [word for role in roles for word in ("-role", role)]
     argv = ("proconsul", "federation", "invite", datacenter, *flags, "-uses", "1")
     return (Step(Action.ENROL, datacenter, (node,), argv),)
+
+
+def only_node(remedy: Remedy) -> str:
+    """Returns the machine that a remedy names, or "" if it names none or several."""
+    nodes = {node for step in remedy for node in step.nodes}
+    return nodes.pop() if len(nodes) == 1 else ""

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import Action, look_there
-from proconsul.federation.status.failures import Failure, ProbeT
-from proconsul.federation.status.status_report import DatacenterRow
+from proconsul.federation.status.failures import Failure
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.printable import plain_name, plain_text
 
@@ -24,11 +24,6 @@ _WITHOUT_TUNNEL = routes.NO_TUNNEL.code, routes.TUNNELS_UNCERTIFIED.code, routes
 OFFERED_MAX = 8
 ISOLATING_MIN = 6
 """If at least this many links are silent and none works, the fault is taken to be at our end."""
-
-
-def cuts_calls(fault: str) -> bool:
-    """Returns False for a fault that stops only replication."""
-    return not fault.startswith(Component.REPLICATION)
 
 
 def attribute_fault(
@@ -79,47 +74,47 @@ def blame_branch(failure: Failure, branch: str) -> Failure:
     )
 
 
-def with_obstacle(row: DatacenterRow, obstacle: Callable[[str], Finding | None]) -> DatacenterRow:
-    """Returns the row with the cause that `obstacle` knows for a site, in place of its missing tunnels."""
+def with_obstacle(route: ProbedRoute, obstacle: Callable[[str], Finding | None]) -> ProbedRoute:
+    """Returns the route with the cause that `obstacle` knows for a site, in place of its missing tunnels.
 
-    def blamed(probe: ProbeT) -> ProbeT:
-        site = probe.fault.partition("/")[2] or row.datacenter
-        if probe.cause not in _WITHOUT_TUNNEL or not (finding := obstacle(site)):
-            return probe
+    A site that cannot return by itself does not count as merely offline.
+    """
+
+    def blamed(row: ProbeFinding) -> ProbeFinding:
+        site = row.fault.partition("/")[2] or route.datacenter
+        if row.cause not in _WITHOUT_TUNNEL or not (finding := obstacle(site)):
+            return row
         cause = route_cause_named(finding.cause.code)
         failure = Failure.at(DialStage.SNI, cause, finding.reason, finding.remedy)
-        return replace(failure.describe(probe), fault=finding.fault)
+        severity = Severity.CRITICAL if route.offline else row.severity
+        return replace(failure.describe(row), fault=finding.fault, severity=severity)
 
-    new = replace(
-        blamed(row),
-        servers=tuple(map(blamed, row.servers)),
-        gateways=tuple(map(blamed, row.gateways)),
-        problems=tuple(map(blamed, row.problems)),
-    )
-    if row.offline:
-        return new if new == row else replace(new, cut_by=(new.fault,), offline=False)
-    pairs = zip((row, *row.problems), (new, *new.problems), strict=True)
-    faults = {before.fault: after.fault for before, after in pairs}
-    return replace(new, cut_by=tuple(faults.get(fault, fault) for fault in row.cut_by))
+    findings = tuple(map(blamed, route.findings))
+    return replace(route, findings=findings, offline=route.offline and findings == route.findings)
 
 
-def with_isolation(rows: Sequence[DatacenterRow], here: str) -> Sequence[DatacenterRow]:
-    """Returns the rows with one fault of our uplink, if all other datacenters seem to have failed."""
-    others = [row for row in rows if not (row.local or row.offline)]
-    silent = {row.datacenter for row in others if row.cause in routes.SILENCES}
-    if len(silent) < ISOLATING_MIN or not all(row.is_cut for row in others):
-        return rows
-    fault = f"{Component.GATEWAY}/{here}"
+def with_isolation(probed: Sequence[ProbedRoute], here: str) -> Sequence[ProbedRoute]:
+    """Returns the routes with one fault of our uplink, if all other datacenters seem to have failed."""
+    others = [route for route in probed if not (route.local or route.offline)]
+    silent = {
+        route.datacenter
+        for route in others
+        if route.failure and route.failure.cause in routes.SILENCES
+    }
+    if len(silent) < ISOLATING_MIN or not all(route.is_cut for route in others):
+        return probed
     reason = f"the gateways of {here} work from inside, but reach no other datacenter"
     remedy = routes.ISOLATED.remedy_for(datacenter=here)
     failure = Failure.at(DialStage.SNI, routes.ISOLATED, reason, remedy)
 
-    def blamed(probe: ProbeT) -> ProbeT:
-        return replace(failure.describe(probe), fault=fault) if probe.cause else probe
+    def blamed(row: ProbeFinding) -> ProbeFinding:
+        if not (row.found_by is FoundBy.CALL or row.found_by.is_member):
+            return row
+        return replace(failure.describe(row), fault=f"{Component.GATEWAY}/{here}")
 
-    def isolated(row: DatacenterRow) -> DatacenterRow:
-        servers = tuple(map(blamed, row.servers))
-        gateways = tuple(map(blamed, row.gateways))
-        return replace(blamed(row), servers=servers, gateways=gateways, cut_by=(fault,))
-
-    return [isolated(row) if row.datacenter in silent else row for row in rows]
+    return [
+        replace(route, findings=tuple(map(blamed, route.findings)))
+        if route.datacenter in silent
+        else route
+        for route in probed
+    ]

@@ -16,16 +16,18 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.history import STRANGERS_MAX
 from proconsul.federation.status.blame import with_isolation, with_obstacle
+from proconsul.federation.status.completion import completed
 from proconsul.federation.status.coverage import SLOT_S, SLOTS
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
-from proconsul.federation.status.health.verdict import with_warnings_at_their_sites
+from proconsul.federation.status.health.verdict import with_findings_at_their_sites
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
+from proconsul.federation.status.probed_route import ProbedRoute
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
 from proconsul.federation.status.rows import replication_row
 from proconsul.federation.status.silence import with_likely_cause
-from proconsul.federation.status.status_report import DatacenterRow, FederationStatus
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
@@ -51,13 +53,18 @@ async def gather(
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     covered = {name: members[name] for name in server.covered(members)}
-    rows = await _ProbeRound(server, covered, timeout_s).run()
+    probed = await _ProbeRound(server, covered, timeout_s).run()
+    findings = completed(
+        probed, server.datacenter, server.primary_datacenter, server.topology.relays
+    )
     spokes = server.topology.spokes
     shown = server.covered({*spokes, *server.often_offline, *members})
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,
-        datacenters=rows,
+        datacenters=tuple(route.row() for route in probed),
+        probes=tuple(probe for route in probed for probe in route.probes),
+        findings=findings,
         relays=server.topology.relays,
         spokes=tuple(name for name in spokes if name in shown),
         branches=tuple(sorted(server.branches & shown)),
@@ -65,7 +72,7 @@ async def gather(
         often_offline=tuple(sorted(server.often_offline & shown)),
         datacenter=server.datacenter,
         leader=server.is_leader,
-        healthy=not any(row.is_faulty for row in rows),
+        healthy=not any(row.is_fault for row in findings),
         route=server.locator.describe() if server.locator else "mesh gateways are not used",
         replication=replication_row(server.replication) if server.replication else None,
     )
@@ -88,7 +95,7 @@ class _ProbeRound:
         self._relays = RelayDiagnosis(server.datacenter, self._routes)
         self._home = self._start(server.datacenter)
 
-    async def run(self) -> tuple[DatacenterRow, ...]:
+    async def run(self) -> tuple[ProbedRoute, ...]:
         """Returns the rows, sorted by name. Branches are probed last, so that they delay no full member."""
         names = sorted(self._members, key=lambda name: (name in self._server.branches, name))
         rows = await run_concurrently("federation-status", map(self._row, names))
@@ -96,7 +103,7 @@ class _ProbeRound:
             list(self._relays.with_return_routes(rows)), self._server.datacenter
         )
         joined = [
-            with_likely_cause(row, self._server) for row in with_warnings_at_their_sites(joined)
+            with_likely_cause(row, self._server) for row in with_findings_at_their_sites(joined)
         ]
         return tuple(sorted(joined, key=lambda row: row.datacenter))
 
@@ -127,7 +134,7 @@ class _ProbeRound:
             timer.cancel()
             release()
 
-    async def _row(self, name: str) -> DatacenterRow:
+    async def _row(self, name: str) -> ProbedRoute:
         server = self._server
         slot = self._silent_slots if server.seems_off(name) else self._slot()
         async with nullcontext() if name in self._hubs_probed else slot:

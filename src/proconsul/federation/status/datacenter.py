@@ -1,18 +1,19 @@
 """One datacenter in the status report: the probes towards it, and the verdict that follows from them.
 
 `Reachable` says whether this server's calls arrive. They may use an old connection, or go around the local
-gateways, which the calls of services cannot. `Problems` has everything else that stops calls.
+gateways, which the calls of services cannot. So a fault may stop calls to a reachable datacenter.
 """
 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.gateway_banner import banner_node_at
@@ -26,7 +27,8 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.states import addresses, usable
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status import faults
-from proconsul.federation.status.blame import attribute_fault, blame_branch, cuts_calls
+from proconsul.federation.status.blame import attribute_fault, blame_branch
+from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.diagnosis import (
     Diagnosis,
     delayed_by,
@@ -38,23 +40,14 @@ from proconsul.federation.status.health.outdated import probe_release
 from proconsul.federation.status.health.verdict import inspect_all, with_findings
 from proconsul.federation.status.packet_size import mtu_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
+from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, ProbeFinding
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
-from proconsul.federation.status.reports import Probe
-from proconsul.federation.status.rows import gateway_row, state_summary, unusable_gateways
-from proconsul.federation.status.status_report import (
-    DatacenterRow,
-    GatewayRow,
-    MemberRow,
-    ProblemRow,
-    WarningRow,
-)
+from proconsul.federation.status.rows import gateway_probe, state_summary, unusable_gateways
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import gather_in_order, run_concurrently
-
-RowT = TypeVar("RowT", bound=WarningRow | MemberRow | GatewayRow | DatacenterRow)
 
 
 class DatacenterStatus:
@@ -101,13 +94,16 @@ class DatacenterStatus:
             return False
         return not await self._prober.gets_any_response(server, self._leading_gateways, self._name)
 
-    def offline_row(self) -> DatacenterRow:
+    def offline_row(self) -> ProbedRoute:
         """Returns the row of a datacenter that is away."""
         name = self._name
         reason = f"the datacenter {name} is offline, which is declared to be normal"
         remedy = routes.OFFLINE.remedy_for(datacenter=name)
-        row = DatacenterRow(datacenter=name, branch=self._is_untrusted, offline=True)
-        return Failure.at(DialStage.SNI, routes.OFFLINE, reason, remedy).describe(row)
+        failure = Failure.at(DialStage.SNI, routes.OFFLINE, reason, remedy)
+        row = failure.describe(self._blank(FoundBy.CALL, Severity.NOTE))
+        return ProbedRoute(
+            datacenter=name, branch=self._is_untrusted, offline=True, findings=(row,)
+        )
 
     async def probe(self) -> None:
         """Probes the route of normal calls, each gateway and each server concurrently."""
@@ -150,7 +146,7 @@ class DatacenterStatus:
                 failure = failure and replace(failure, gateway_of=name)
                 self._through[gateway] = replace(outcome, failure=failure)
 
-    async def report(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
+    async def report(self, home: DatacenterStatus, relays: RelayDiagnosis) -> ProbedRoute:
         """Returns the row, after the probes that depend on the first results."""
         members = self._members
         server = self._server
@@ -169,10 +165,11 @@ class DatacenterStatus:
             row, server.beliefs(), results, expects_leader=are_current, are_we_cut_off=is_cut_off
         )
         if outdated:
-            row = replace(row, findings=(*row.findings, Probe.of_health(outdated)))
+            found = of_health(outdated, self._name, server.datacenter)
+            row = replace(row, findings=(*row.findings, found))
         return row
 
-    async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> DatacenterRow:
+    async def _routes_row(self, home: DatacenterStatus, relays: RelayDiagnosis) -> ProbedRoute:
         calls: list[Coroutine[Any, Any, Any]] = [
             self._ask_directly(),
             self._return_route(home),
@@ -187,50 +184,77 @@ class DatacenterStatus:
             self._explain_timeouts(unreached)
         failure = mtu or self._verdict(home) or self._refusal
         problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
-        describe = partial(self._describe, home)
-        rows = [(ProblemRow(inbound=p is inbound), ProbeOutcome(p)) for p in problems.values()]
+        found = partial(self._finding, home)
+        findings = [found(FoundBy.CALL, Severity.CRITICAL, failure)] if failure else []
+        for problem in problems.values():
+            found_by = FoundBy.RETURN_ROUTE if problem is inbound else FoundBy.ROUTE
+            findings.append(found(found_by, Severity.CRITICAL, problem))
         warnings = None if mtu else unreached, None if failure else detour
-        row = replace(
-            self._members_row(home),
-            problems=tuple(describe(*pair) for pair in rows),
-            warnings=tuple(describe(WarningRow(), ProbeOutcome(w)) for w in warnings if w),
-            via=self.route.via,
-            remote_gateways=tuple(o.describe(Probe(address=str(g))) for g, o in direct),
+        findings += (found(FoundBy.ROUTE, Severity.WARNING, each) for each in warnings if each)
+        outcomes = list(self._member_outcomes(direct))
+        findings += (
+            found(probe.kind, Severity.WARNING, outcome.failure, probe, outcome.is_refused)
+            for probe, outcome in outcomes
+            if outcome.failure
         )
-        row = self._describe(home, row, ProbeOutcome(failure, self._whole_route.round_trip_s))
-        cuts = {p.fault for p in (row, *row.problems) if p.fault and cuts_calls(p.fault)}
-        return row if self._is_own and row.reachable else replace(row, cut_by=tuple(sorted(cuts)))
-
-    def _members_row(self, home: DatacenterStatus) -> DatacenterRow:
-        """Returns the row with its servers and gateways, but without a verdict."""
-        describe = partial(self._describe, home)
-        members = self._members
-        rows = (MemberRow(node=m.node, address=m.shown_address, status=m.status) for m in members)
-        gateways = (gateway_row(self._server, self._name, g, self._used) for g in self._gateways)
-        return DatacenterRow(
+        return ProbedRoute(
             datacenter=self._name,
+            reachable=failure is None,
+            round_trip_ms=self._whole_route.round_trip_ms,
+            via=self.route.via,
             primary=self._name == self._server.primary_datacenter,
             local=self._is_own,
             branch=self._name in self._server.branches,
             leader=self._leader,
-            alive_servers=sum(m.status == "alive" for m in members),
-            failed_servers=sum(m.status != "alive" for m in members),
-            servers=tuple(map(describe, rows, self._servers)),
-            gateways=tuple(map(describe, gateways, (self._through[g] for g in self._gateways))),
+            alive_servers=sum(m.status == "alive" for m in self._members),
+            failed_servers=sum(m.status != "alive" for m in self._members),
             federation_state=state_summary(self._state) if self._state else None,
             unusable_gateways=tuple(unusable_gateways(self._registered)),
+            probes=tuple(outcome.describe(probe) for probe, outcome in outcomes),
+            findings=tuple(findings),
         )
 
-    def _describe(self, home: DatacenterStatus, row: RowT, outcome: ProbeOutcome) -> RowT:
-        """Returns the row with the outcome, and with the fault behind a failure."""
-        if failure := outcome.failure:
-            ours = {str(gateway): probe.is_ok for gateway, probe in home._through.items()}
-            if self._is_untrusted and any(ours.values()) and not outcome.is_refused:
-                failure = blame_branch(failure, self._name)
-                outcome = replace(outcome, failure=failure)
-            fault = attribute_fault(failure, row.address, home._name, self._name, ours)
-            row = replace(row, fault=fault, gateway_of=failure.gateway_of)
-        return outcome.describe(row)
+    def _member_outcomes(
+        self, direct: Sequence[tuple[Gateway, ProbeOutcome]]
+    ) -> Iterator[tuple[Probe, ProbeOutcome]]:
+        probe = partial(Probe, datacenter=self._name)
+        for m, outcome in zip(self._members, self._servers, strict=True):
+            server = probe(
+                kind=FoundBy.SERVER, node=m.node, address=m.shown_address, status=m.status
+            )
+            yield server, outcome
+        for gateway in self._gateways:
+            yield (
+                gateway_probe(self._server, self._name, gateway, self._used),
+                self._through[gateway],
+            )
+        for gateway, outcome in direct:
+            yield probe(kind=FoundBy.REMOTE_GATEWAY, address=str(gateway)), outcome
+
+    def _finding(
+        self,
+        home: DatacenterStatus,
+        found_by: FoundBy,
+        severity: Severity,
+        failure: Failure,
+        probe: Probe | None = None,
+        is_refused: bool = False,
+    ) -> ProbeFinding:
+        """Returns the row of a failure, with its fault. `is_refused` says that our own gateway caused it."""
+        ours = {str(gateway): outcome.is_ok for gateway, outcome in home._through.items()}
+        if self._is_untrusted and any(ours.values()) and not is_refused:
+            failure = blame_branch(failure, self._name)
+        fault = attribute_fault(
+            failure, probe.address if probe else "", home._name, self._name, ours
+        )
+        row = failure.describe(self._blank(found_by, severity))
+        return replace(row, fault=fault, target=probe.target if probe else "")
+
+    def _blank(self, found_by: FoundBy, severity: Severity) -> ProbeFinding:
+        here = self._server.datacenter
+        return ProbeFinding(
+            datacenter=self._name, seen_from=here, found_by=found_by, severity=severity
+        )
 
     @property
     def _uses_gateways(self) -> bool:

@@ -14,16 +14,19 @@ from msgspec.structs import replace
 from proconsul import VERSION
 from proconsul.domain.base import ReportRecord, prepared
 from proconsul.domain.catalog.types import CRITICAL, CheckServiceNode
+from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.enrolment import namesakes
 from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.federation.primary.promotion import conflicts
 from proconsul.federation.status import reports
+from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.probe import GATEWAYS_MAX
-from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
-from proconsul.federation.status.summary import conflicts_finding, namesake_finding
+from proconsul.federation.status.probed_route import DatacenterRow
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
@@ -62,35 +65,33 @@ async def probe_report(
     states = context.store.federation.all().value
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in states}
     gateways[context.datacenter] = _gateways(context.store.catalog.mesh_gateways().value)
-    status = msgspec.convert(msgspec.to_builtins(await probe()), prepared(reports.ProbeSummary))
+    status = await probe()
     probed = {row.datacenter for row in status.datacenters}
     gateways = {name: rows for name, rows in gateways.items() if name in probed}
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
-    return reports.ProbeReport(status, gateways, replicas)
+    shared = {name: getattr(status, name) for name in reports.ProbeSummary.__struct_fields__}
+    return reports.ProbeReport(**shared, gateways=gateways, replicas=replicas)
 
 
 def open_choices(
     context: ServerContext, undecided: Iterable[tuple[str, set[str], bool]]
 ) -> list[Finding]:
     """Returns the findings that await an operator's choice: namesakes, and a promotion's conflicts."""
-    found = [
-        namesake_finding(NamesakeRow(name, tuple(sorted(datacenters)), fails_over))
-        for name, datacenters, fails_over in undecided
-    ]
+    found = []
+    for name, datacenters, fails_over in undecided:
+        warning = namesakes.warning(namesakes.listing(sorted(datacenters)), fails_over=fails_over)
+        found.append(health.NAMESAKES.found(f"the service {name} {warning}", service=name))
     if saved := conflicts.saved(context.store):
-        found.append(conflicts_finding(len(saved)))
+        reason = f"{len(saved)} rows differed from the new primary's, and were saved"
+        found.append(health.PROMOTION_CONFLICTS.found(reason))
     return found
 
 
 def with_warnings(whole: ServerReport, here: str, findings: Sequence[Finding]) -> ServerReport:
-    """Returns a probe report with the findings among the warnings of the datacenter `here`."""
+    """Returns a probe report with further findings about the datacenter `here`."""
     report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
-    added = tuple(map(reports.Probe.of_health, findings))
-    rows = tuple(
-        replace(row, warnings=row.warnings + added) if row.datacenter == here else row
-        for row in report.status.datacenters
-    )
-    return encoded(replace(report, status=replace(report.status, datacenters=rows)))
+    added = tuple(of_health(finding, here, here) for finding in findings)
+    return encoded(replace(report, findings=report.findings + added))
 
 
 def only_links(whole: ServerReport) -> ServerReport:
@@ -100,23 +101,27 @@ def only_links(whole: ServerReport) -> ServerReport:
     machines, replication or peers.
     """
     report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
-    links = tuple(
-        replace(
-            row,
-            servers=(),
-            gateways=(),
-            remote_gateways=(),
-            findings=(),
-            warnings=tuple(each for each in row.warnings if each.part != reports.HEALTH),
-            has_peers=False,
+    rows = tuple(
+        DatacenterRow(
+            datacenter=row.datacenter,
+            reachable=row.reachable,
+            round_trip_ms=row.round_trip_ms,
+            via=row.via,
+            offline=row.offline,
+            last_seen=row.last_seen,
         )
-        for row in report.status.datacenters
+        for row in report.datacenters
     )
+    findings = tuple(row for row in report.findings if row.found_by.is_link)
     gateways = {
         datacenter: [row for row in rows if not row.failing_check]
         for datacenter, rows in report.gateways.items()
     }
-    return encoded(reports.ProbeReport(replace(report.status, datacenters=links), gateways))
+    return encoded(
+        replace(
+            report, datacenters=rows, probes=(), findings=findings, gateways=gateways, replicas=()
+        )
+    )
 
 
 def _gateways(rows: Sequence[CheckServiceNode]) -> list[reports.RegisteredGateway]:
@@ -164,9 +169,7 @@ async def details(
         generation=standing.lineage.generation,
     )
     faults = standing_findings.faults(context.datacenter, await standing.report(), standing)
-    findings = tuple(
-        map(reports.Probe.of_health, (*faults, *await standing_findings.warnings(context)))
-    )
+    findings = tuple(map(reports.health_row, (*faults, *await standing_findings.warnings(context))))
     charts = tuple(_series(intervals, *chart) for chart in _CHARTS)
     return reports.ServerDetails(
         VERSION, views.peers().servers or [], progress, disk, charts, snapshots, findings

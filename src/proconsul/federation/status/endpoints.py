@@ -184,9 +184,9 @@ class _ProbeReports:
         probe = partial(self._reporter.probe, coverage, is_quiet=True)
         async with self._route_slots if coverage.towards else nullcontext():
             found = await documents.probe_report(self._context, probe, running)
-        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
+        probes = len(found.probes)
         reporters = 1 if coverage.towards else len(self._context.membership.roles.topology.spokes)
-        is_spoke = self._context.datacenter in found.status.spokes
+        is_spoke = self._context.datacenter in found.spokes
         pause_s = reporters / REPORTS_PER_S_MAX if is_spoke else 0.0
         self._reports[coverage].fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX, pause_s)
         return documents.encoded(found)
@@ -214,7 +214,7 @@ def reports(
 ) -> Subsystem:
     """Returns the endpoints. The code that makes the reports is loaded with the first request.
 
-    `undecided()` yields the fields of a `NamesakeRow` for each service that needs a choice.
+    `undecided()` yields each service that needs a choice, with its datacenters and whether it fails over.
     """
     probes = _ProbeReports(context, reporter, replicators, undecided)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from enum import Enum
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from msgspec.structs import replace
 
@@ -30,15 +30,13 @@ from proconsul.domain.federation.remedies import (
     run,
     wait,
 )
-from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.probed_route import ProbeFinding
 from proconsul.net import tls_errors as tls
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.util.errors import RemoteError
 from proconsul.util.quoting import escape_marks, quoted_name
-
-ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
 class SuspectedFault(Enum):
@@ -67,8 +65,7 @@ _TLS_CAUSES: dict[type[tls.TlsError], RouteCause] = {
 class Failure(Finding, frozen=True, kw_only=True):
     """A finding with the evidence of a failed probe. `needed` and `offered` are names in certificates.
 
-    Its row in the report decides its place and its final severity. `fault` is set only if it does not follow
-    from the cause and the two ends.
+    `fault` is set only if it does not follow from the cause and the two ends.
     """
 
     cause: RouteCause
@@ -98,8 +95,8 @@ class Failure(Finding, frozen=True, kw_only=True):
             hop=hop, cause=cause, reason=reason, remedy=steps, severity=cause.severity, **evidence
         )
 
-    def describe(self, row: ProbeT) -> ProbeT:
-        """Returns a row of the report with the fields of this failure."""
+    def describe(self, row: ProbeFinding) -> ProbeFinding:
+        """Returns the row with this failure as its diagnosis. Its place, fault and severity stay."""
         return replace(
             row,
             hop=self.hop.value,

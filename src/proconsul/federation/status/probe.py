@@ -27,9 +27,9 @@ from proconsul.domain.federation.gateway_banner import (
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.states import DialBackRequest, FederationStateQuery, ServerClock
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.status.failures import Failure, ProbeT, denied, failure_of, is_silent
+from proconsul.federation.status.failures import Failure, denied, failure_of, is_silent
 from proconsul.federation.status.packet_size import drops_large_packets
-from proconsul.federation.status.reports import Peer
+from proconsul.federation.status.probed_route import Peer, Probe
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewaySource
@@ -82,14 +82,17 @@ class ProbeOutcome(Struct, frozen=True):
     def is_ok(self) -> bool:
         return self.failure is None
 
-    def describe(self, row: ProbeT) -> ProbeT:
-        """Returns a row of the report with the fields of this result."""
-        if self.round_trip_s is not None:
-            row = replace(row, round_trip_ms=round(self.round_trip_s * 1000, 3))
+    @property
+    def round_trip_ms(self) -> float | None:
+        return None if self.round_trip_s is None else round(self.round_trip_s * 1000, 3)
+
+    def describe(self, probe: Probe) -> Probe:
+        """Returns the probe with what was measured."""
         if (peer := self.peer) is not None:
             tls = peer.server_name or "", tuple(peer.dns_names), peer.alpn or ""
-            row = replace(row, peer=Peer(host_port(peer.address), *tls))
-        return self.failure.describe(row) if self.failure else replace(row, reachable=True)
+            probe = replace(probe, peer=Peer(host_port(peer.address), *tls))
+        failed_hop = self.failure.hop.value if self.failure else ""
+        return replace(probe, round_trip_ms=self.round_trip_ms, failed_hop=failed_hop)
 
 
 class FederationProber:

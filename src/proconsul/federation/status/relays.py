@@ -21,7 +21,7 @@ from proconsul.domain.federation.states import exposed
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status.failures import Failure, SuspectedFault
 from proconsul.federation.status.faults import GatewayGroup
-from proconsul.federation.status.status_report import DatacenterRow
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute
 from proconsul.federation.transport.routes import parse_hop
 from proconsul.rpc.dialer import DialStage
 from proconsul.util.quoting import quoted_name
@@ -102,21 +102,21 @@ class RelayDiagnosis:
         relays = " or ".join(route.next_hops)
         return replace(first, reason=f"calls to {there} go only through {relays}, but {reasons}")
 
-    def with_return_routes(self, rows: Sequence[DatacenterRow]) -> Iterator[DatacenterRow]:
+    def with_return_routes(self, rows: Sequence[ProbedRoute]) -> Iterator[ProbedRoute]:
         """If no relay can dial us, this also explains why the datacenters behind them cannot."""
         closed = {
             row.datacenter: problem
             for row in rows
-            for problem in row.problems
-            if problem.inbound
-            and problem.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, *_TUNNEL_CODES)
+            for problem in row.found_by(FoundBy.RETURN_ROUTE)
+            if problem.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, *_TUNNEL_CODES)
         }
         for row in rows:
             route = self.routes[row.datacenter]
             faults = [problem.cause for problem in row.problems]
             if faults == [routes.NO_RETURN_ROUTE.code] and closed.keys() >= {*route.next_hops}:
-                cause = closed[route.next_hops[0]]
-                yield replace(row, problems=(cause,), cut_by=(cause.fault,))
+                cause = replace(closed[route.next_hops[0]], datacenter=row.datacenter)
+                findings = (cause if each in row.problems else each for each in row.findings)
+                yield replace(row, findings=tuple(findings))
             else:
                 yield row
 

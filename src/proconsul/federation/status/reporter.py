@@ -16,8 +16,8 @@ from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.diagnosis.causes.replication import FAILS
 from proconsul.domain.diagnosis.causes.routes import GOSSIP_KEY, UNKNOWN_DATACENTER
-from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.replication_errors import diagnose_replication
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.replication_errors import out_of_sync
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.federation.remedies import (
     investigate,
@@ -25,11 +25,12 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.federation.states import DialBackRequest, InspectRequest, ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.primary.following import RETRY_S, problems
+from proconsul.federation.primary.following import RETRY_S, by_reason, problems
 from proconsul.federation.primary.promotion.endpoints import primary_status
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage, neighbours
 from proconsul.federation.status.obstacles import TunnelObstacles
+from proconsul.federation.status.probed_route import FoundBy
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -104,11 +105,13 @@ class StatusReporter:
         """
         report: FederationStatus
         report, found = await gather_in_order(self._shared, self._replication_problems(token))
-        if report.replication:
-            replication = replace(report.replication, problems=found)
-            report = replace(report, replication=replication, healthy=report.healthy and not found)
-        remedies = tuple(dict.fromkeys(report.all_remedies()))
-        return replace(report, promotion=primary_status(self._context), remedies=remedies)
+        if report.replication and found is not None:
+            report = replace(report, replication=replace(report.replication, is_checked=True))
+            # The inspection reports a more precise cause, which then explains this one.
+            primary = (report.primary_datacenter,)
+            behind = (replace(each, cause=FAILS, depends_on=primary) for each in found)
+            report = report.with_findings(FoundBy.OWN_SERVER, behind)
+        return replace(report, promotion=primary_status(self._context))
 
     async def probe(
         self, coverage: Coverage = EVERYWHERE, *, is_quiet: bool = False
@@ -278,7 +281,7 @@ class StatusReporter:
                 reports,
             )
 
-    async def _replication_problems(self, token: str) -> list[FindingRow] | None:
+    async def _replication_problems(self, token: str) -> list[Finding] | None:
         """Returns None in the primary, and if the leader runs Consul and cannot report."""
         context = self._context
         leader = self._routes.leader()
@@ -295,14 +298,11 @@ class StatusReporter:
                 reasons = await context.call(methods.INTERNAL_REPLICATION_PROBLEMS, request)
         except (ProconsulError, TimeoutError) as error:
             reason = f"the leader did not report: {str(error) or 'deadline exceeded'}"
-            finding = FAILS.found(reason, remedy=investigate("run this on the leader"))
-            return [replace(FindingRow.of(finding), kind=kind) for kind in sorted(loops)]
+            finding = out_of_sync(sorted(loops), context.datacenter, reason)
+            return [replace(finding, remedy=investigate("run this on the leader"))]
         return _diagnosed(reasons, context.datacenter)
 
 
-def _diagnosed(reasons: Mapping[str, str], datacenter: str) -> list[FindingRow]:
-    """Returns a finding for each kind, given its reason."""
-    return [
-        replace(FindingRow.of(diagnose_replication(reason, datacenter)), kind=kind)
-        for kind, reason in sorted(reasons.items())
-    ]
+def _diagnosed(reasons: Mapping[str, str], datacenter: str) -> list[Finding]:
+    """Returns a finding for each distinct reason, given the reason of each kind."""
+    return [out_of_sync(kinds, datacenter, reason) for reason, kinds in by_reason(reasons).items()]

@@ -7,168 +7,75 @@ these types, and `status_report` extends them for `federation status`.
 from __future__ import annotations
 
 import hashlib
-from typing import Self
+from collections.abc import Iterator
+from functools import cached_property
 
 from msgspec import field
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.catalog import cause_named, received_remedy, route_cause_named
-from proconsul.domain.diagnosis.causes import routes, storage
-from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.route_cause import ProbeReach, Side
-from proconsul.domain.federation.remedies import Remedy
+from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.federation.remedies import only_node
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 from proconsul.domain.operator.types import RaftServer
-
-HEALTH = "health"
-"""The `part` of a row that is not about a route."""
-
-
-class Peer(ReportRecord, frozen=True):
-    """The other end of a connection that worked. `address` may be a gateway's."""
-
-    address: str
-    server_name: str = ""
-    """The name that was sent as SNI; empty exactly if the connection has no TLS."""
-    names: tuple[str, ...] = ()
-    alpn: str = field(default="", name="ALPN")
+from proconsul.federation.status.probed_route import (
+    DatacenterRow,
+    FoundBy,
+    Probe,
+    ProbedRoute,
+    ProbeFinding,
+)
 
 
-def _only_node(remedy: Remedy) -> str:
-    nodes = {node for step in remedy for node in step.nodes}
-    return nodes.pop() if len(nodes) == 1 else ""
+class ProbeSummary(ReportRecord, frozen=True, kw_only=True, dict=True):
+    """What the server `node` has measured, and what it has concluded.
 
+    `probes` and `findings` have no default. The report of 0.3.0 lacks them, and must not pass for healthy.
+    """
 
-class Probe(FindingRow, frozen=True):
-    """The outcome of a call to a datacenter, to one server, or through one gateway. It may be a finding."""
-
-    reachable: bool = False
-    round_trip_ms: float | None = field(default=None, name="RoundTripMS")
-    peer: Peer | None = None
-    address: str = ""
-    gateway: str = ""
-    needed_name: str = ""
-    offered_names: tuple[str, ...] = ()
-    inbound: bool = False
-    """True for a fault of the route back to the server that reports."""
-
-    @classmethod
-    def of_health(cls, finding: Finding) -> Self:
-        """Returns the row of a finding that is not about a route."""
-        return cls(
-            datacenter=finding.datacenter,
-            node=finding.node or _only_node(finding.remedy),
-            part=HEALTH,
-            cause=finding.cause.code,
-            severity=finding.severity,
-            reason=finding.reason,
-            remedy=finding.advice,
-            steps=finding.remedy,
-            fault=f"{HEALTH}/{finding.cause.code}",
-        )
-
-    @property
-    def reach(self) -> ProbeReach:
-        """How far the probe has come, if it has failed."""
-        return route_cause_named(self.cause).reach
-
-    def finding(self, datacenter: str = "") -> Finding:
-        """Returns the finding of a failed row. Its node is the only machine that the remedy names, if any.
-
-        A health check has its own node as well, because we replace the remedies that a branch sends.
-        """
-        cause = cause_named(self.cause)
-        checked = self.node if self.part == HEALTH else ""
-        fault = self.fault
-        if self.part == HEALTH:  # The probes may have found the same difference between two ends.
-            fault = f"{cause.component}/" if route_cause_named(self.cause).side is Side.BOTH else ""
-        return Finding(
-            cause=cause,
-            reason=self.reason,
-            remedy=received_remedy(self.remedy, self.steps) or routes.ASK_BOTH_ENDS,
-            severity=(self.part == HEALTH and self.severity) or cause.severity,
-            datacenter=datacenter,
-            node=_only_node(self.steps) or checked,
-            fault=fault,
-        )
-
-
-class ServerProbe(Probe, frozen=True):
-    """The probe of the server `node`."""
-
-
-class GatewayProbe(Probe, frozen=True):
-    source: str = "catalog"
-    """How the server knows the gateway: configured, replicated or catalog."""
-
-
-class DatacenterProbe(Probe, frozen=True):
-    servers: tuple[ServerProbe, ...] = ()
-    gateways: tuple[GatewayProbe, ...] = ()
-    remote_gateways: tuple[Probe, ...] = ()
-    """The datacenter's own gateways. They are asked directly only if one of ours is silent."""
-    problems: tuple[Probe, ...] = ()
-    """What stops calls although the servers are reachable."""
-    findings: tuple[Probe, ...] = ()
-    """Invalid credentials, stalled servers and disagreements."""
-    warnings: tuple[Probe, ...] = ()
-    """Failures that calls get around."""
-    via: str = ""
-    """The relay that our gateways use for it now."""
-    has_peers: bool = False
-    """True if it has or names peers. Their report depends on the token, so it is fetched separately."""
-    offline: bool = False
-    """True for an often-offline datacenter that is away. It is not reachable, which is no fault."""
-    last_seen: str | None = None
-    """When an unreachable neighbour last responded to the server, in RFC 3339."""
-
-    def outbound_faults(self) -> list[Probe]:
-        """Returns what stops calls towards the datacenter."""
-        return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
-
-    @property
-    def is_cut(self) -> bool:
-        """True if calls do not arrive. A refusal or a lack of a leader is a response."""
-        return not self.reachable and self.reach is not ProbeReach.RESPONSE
-
-    @property
-    def detour(self) -> Probe | None:
-        """The warning that calls do not take their first choice."""
-        return next((row for row in self.warnings if row.cause == routes.DETOUR.code), None)
-
-    @property
-    def awaited(self) -> Probe | None:
-        """The finding that a server with the latest writes is missing."""
-        return next(
-            (row for row in self.findings if row.cause == storage.SERVER_AWAITED.code), None
-        )
-
-    @property
-    def is_direct(self) -> bool:
-        """True if servers were reached without gateways. Only connections through gateways use ALPN."""
-        return any(server.peer and not server.peer.alpn for server in self.servers)
-
-    def local_gateways(self) -> list[GatewayProbe]:
-        """Returns the probes through the source's own gateways. It may have no route to the others."""
-        return [gateway for gateway in self.gateways if gateway.source == "catalog"]
-
-
-class ProbeSummary(ReportRecord, frozen=True):
     node: str
     primary_datacenter: str
-    datacenters: tuple[DatacenterProbe, ...]
+    datacenters: tuple[DatacenterRow, ...]
+    probes: tuple[Probe, ...]
+    findings: tuple[ProbeFinding, ...]
+    """Those about the server's own datacenter and the relays are first."""
     relays: tuple[str, ...] = ()
     spokes: tuple[str, ...] = ()
     branches: tuple[str, ...] = ()
     outbound_only: tuple[str, ...] = ()
     often_offline: tuple[str, ...] = ()
 
-    def towards(self, datacenter: str) -> DatacenterProbe | None:
+    @cached_property
+    def routes(self) -> dict[str, ProbedRoute]:
+        """The rows with their probes and findings, by the name of their datacenter."""
+        probes: dict[str, list[Probe]] = {}
+        for probe in self.probes:
+            probes.setdefault(probe.datacenter, []).append(probe)
+        findings: dict[str, list[ProbeFinding]] = {}
+        for finding in self.findings:
+            findings.setdefault(finding.datacenter, []).append(finding)
+        return {
+            row.datacenter: ProbedRoute(
+                **asdict(row),
+                probes=tuple(probes.get(row.datacenter, ())),
+                findings=tuple(findings.get(row.datacenter, ())),
+            )
+            for row in self.datacenters
+        }
+
+    def towards(self, datacenter: str) -> ProbedRoute | None:
         """Returns None if the server does not know the datacenter."""
-        return next((row for row in self.datacenters if row.datacenter == datacenter), None)
+        return self.routes.get(datacenter)
+
+    def shown(self) -> dict[Finding, ProbeFinding]:
+        """Returns the findings that views show and rank, each with its row."""
+        return {row.finding(): row for row in self.findings if not row.is_detail}
+
+
+NO_PROBES = ProbeSummary(node="", primary_datacenter="", datacenters=(), probes=(), findings=())
 
 
 class TrustedKeys(ReportRecord, frozen=True):
@@ -213,16 +120,35 @@ class Beliefs(ReportRecord, frozen=True):
 
 
 class Inspection(ReportRecord, frozen=True):
-    """The response of `Status.Inspect`."""
+    """The response of `Status.Inspect`.
+
+    Release 0.3.0 takes every row of `findings` for a fault, so `warnings` has the others. Remove in 0.5.0.
+    """
 
     beliefs: Beliefs
     is_leader: bool
-    findings: tuple[Probe, ...]
+    findings: tuple[FindingRow, ...]
     has_peers: bool = False
-    warnings: tuple[Probe, ...] = ()
+    warnings: tuple[FindingRow, ...] = ()
     lineage: Lineage | None = None
     left_behind: tuple[str, ...] = ()
     """The servers that may have data from before the last recovery. Only a leader names them."""
+
+    def found(self) -> Iterator[Finding]:
+        """Yields the findings of both lists. The list decides what is a fault, as 0.3.0 sends no severity."""
+        for rows, otherwise in (
+            (self.findings, Severity.CRITICAL),
+            (self.warnings, Severity.WARNING),
+        ):
+            for finding in map(received_finding, rows):
+                agrees = finding.severity.is_fault is otherwise.is_fault
+                yield finding if agrees else replace(finding, severity=otherwise)
+
+
+def health_row(finding: Finding) -> FindingRow:
+    """Returns a finding for `Inspection` and `ServerDetails`. It names no service and no peer."""
+    node = finding.node or only_node(finding.remedy)
+    return replace(FindingRow.of(finding), node=node, kind="", name="", part=FoundBy.HEALTH.value)
 
 
 class RegisteredGateway(ReportRecord, frozen=True):
@@ -243,10 +169,9 @@ class ReplicaProgress(ReportRecord, frozen=True):
     last_error: str = ""
 
 
-class ProbeReport(ReportRecord, frozen=True):
+class ProbeReport(ProbeSummary, frozen=True, kw_only=True):
     """The response of `Internal.FederationSurvey`. `gateways` are by datacenter, from before the probes."""
 
-    status: ProbeSummary
     gateways: dict[str, list[RegisteredGateway]]
     replicas: tuple[ReplicaProgress, ...] = ()
 
@@ -286,5 +211,5 @@ class ServerDetails(ReportRecord, frozen=True):
     disk: Disk | None = None
     metrics: tuple[MetricSeries, ...] = ()
     snapshots: SnapshotsReport | None = None
-    findings: tuple[Probe, ...] = ()
+    findings: tuple[FindingRow, ...] = ()
     """About awaited servers, other histories, and data that was set aside."""

@@ -7,12 +7,8 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.domain.catalog.types import CRITICAL, META_WAN_FEDERATION, CheckServiceNode
 from proconsul.domain.federation.states import FederationState, usable
-from proconsul.federation.status.status_report import (
-    GatewayRow,
-    ReplicationRow,
-    StateSummary,
-    UnusableGateway,
-)
+from proconsul.federation.status.probed_route import FoundBy, Probe, StateSummary, UnusableGateway
+from proconsul.federation.status.status_report import ReplicationRow
 from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.locator import Gateway
 from proconsul.server.replication.replicator import ReplicationStatus
@@ -55,14 +51,19 @@ def unusable_gateways(nodes: Sequence[CheckServiceNode]) -> Iterator[UnusableGat
         yield UnusableGateway(host_port(node.best_address(wan=False)), reason)
 
 
-def gateway_row(
+def gateway_probe(
     server: Vantage, datacenter: str, gateway: Gateway, used: Sequence[Gateway]
-) -> GatewayRow:
+) -> Probe:
     """Returns what normal calls have shown about a gateway that leads to `datacenter`."""
     now = asyncio.get_running_loop().time()
     failed = server.locator is not None and server.locator.is_failed(gateway, datacenter, now)
     # Within our own datacenter, servers are dialled without gateways
     last_dial = "none" if datacenter == server.datacenter else "failed" if failed else "ok"
-    source = gateway.source.value
-    is_used = gateway in used
-    return GatewayRow(address=str(gateway), source=source, last_dial=last_dial, used=is_used)
+    return Probe(
+        datacenter=datacenter,
+        kind=FoundBy.GATEWAY,
+        address=str(gateway),
+        source=gateway.source.value,
+        last_dial=last_dial,
+        used=gateway in used,
+    )

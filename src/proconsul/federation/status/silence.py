@@ -14,8 +14,7 @@ from proconsul.domain.diagnosis.causes import enrolment, routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import Clause, provided
 from proconsul.domain.federation.states import exposed
-from proconsul.federation.status.failures import ProbeT
-from proconsul.federation.status.status_report import DatacenterRow
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
 from proconsul.federation.status.vantage import Vantage
 from proconsul.util.clock import rfc3339
 from proconsul.util.listing import some_names
@@ -25,46 +24,43 @@ SITE = "site"
 """The `hop` of such a row."""
 
 
-def _switched_off(row: DatacenterRow, nodes: Sequence[str], seen_s: float) -> Finding:
+def _switched_off(route: ProbedRoute, nodes: Sequence[str], seen_s: float) -> Finding:
     """`seen_s` is the site's last response in Unix seconds, or 0 if that is unknown.
 
     A machine that tries to join the site shows that the guess about its power and uplink may be wrong.
     """
-    name = row.datacenter
+    name = route.datacenter
     reason = f"{name} has been silent since {rfc3339(seen_s)}" if seen_s else f"{name} is silent"
-    if all(warning.cause != enrolment.REFUSED.code for warning in row.warnings):
+    if all(row.cause != enrolment.REFUSED.code for row in route.findings):
         reason += ". Most likely it has no power, or no connection to the internet"
     machines = some_names(sorted(map(plain_name, nodes)), 3) or "its machines"
     return routes.SITE_SILENT.found(reason, datacenter=name, values={"machines": Clause(machines)})
 
 
-def with_likely_cause(row: DatacenterRow, server: Vantage) -> DatacenterRow:
-    """Returns the row with the cause `site-silent`, unless there is a sign of life.
+def with_likely_cause(route: ProbedRoute, server: Vantage) -> ProbedRoute:
+    """Returns the route with the cause `site-silent`, unless there is a sign of life.
 
-    The rows of its servers and gateways keep the steps for the less likely faults.
+    The findings about its servers and gateways keep the steps for the less likely faults.
     """
-    name = row.datacenter
-    if row.reachable or row.cause not in routes.SILENCES or row.fault != f"gateway/{name}":
-        return row
+    name = route.datacenter
+    failure = route.failure
+    if not failure or failure.cause not in routes.SILENCES or failure.fault != f"gateway/{name}":
+        return route
     state = next((state for state in server.states if state.datacenter == name), None)
     gateways = exposed((state and state.mesh_gateways) or ())
     has_reported = all(gateway.is_critical for gateway in gateways)
-    responses = routes.GATEWAY_REFUSED.code, ""
-    if has_reported or any(probe.cause in responses for probe in row.remote_gateways):
-        return row
+    direct = map(route.failure_of, route.probes_of(FoundBy.REMOTE_GATEWAY))
+    if has_reported or any(not row or row.cause == routes.GATEWAY_REFUSED.code for row in direct):
+        return route
     if (seen_s := server.silent_since(name)) is None:
-        return row
-    finding = _switched_off(row, [gateway.node.node for gateway in gateways], seen_s)
+        return route
+    finding = _switched_off(route, [gateway.node.node for gateway in gateways], seen_s)
 
-    def silenced(probe: ProbeT) -> ProbeT:
-        if probe.fault != row.fault:
-            return probe
-        steps = finding.remedy + provided("it has both", probe.steps)
-        probe = replace(probe, hop=SITE, part=SITE, cause=finding.cause.code, reason=finding.reason)
-        return probe.with_steps(steps)
+    def silenced(row: ProbeFinding) -> ProbeFinding:
+        if row.fault != failure.fault or not (row is failure or row.found_by.is_member):
+            return row
+        steps = finding.remedy + (() if row is failure else provided("it has both", row.steps))
+        row = replace(row, hop=SITE, part=SITE, cause=finding.cause.code, reason=finding.reason)
+        return row.with_steps(steps)
 
-    return replace(
-        silenced(row).with_steps(finding.remedy),
-        servers=tuple(map(silenced, row.servers)),
-        gateways=tuple(map(silenced, row.gateways)),
-    )
+    return replace(route, findings=tuple(map(silenced, route.findings)))

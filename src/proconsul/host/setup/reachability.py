@@ -11,6 +11,7 @@ from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import investigate
+from proconsul.federation.status.probed_route import FoundBy
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.host.status.observations import LocalMachine
 
@@ -22,19 +23,15 @@ def choose_witness(machine: LocalMachine, own: ProbeReport) -> str | Finding:
     """
     others = [
         row
-        for row in own.status.datacenters
+        for row in own.routes.values()
         if row.datacenter != machine.datacenter and not row.offline
     ]
     if not others:
         return machine.found(causes.GATEWAY_UNVERIFIED, "there is no other datacenter yet")
-    if working := [row for row in others if row.reachable and not (row.problems or row.via)]:
+    if working := [row for row in others if not (row.failure or row.problems or row.via)]:
         return working[0].datacenter
-    faults = [
-        probe.finding(row.datacenter)
-        for row in others
-        for probe in (row, *row.problems, *row.warnings)
-        if probe.cause
-    ]
+    failures = (each for row in others for each in row.findings if each.found_by.is_link)
+    faults = [row.finding() for row in sorted(failures, key=lambda row: not row.stops_calls)]
     only_relayed = machine.found(causes.GATEWAY_UNVERIFIED, "no datacenter has a direct link")
     return min(faults, key=lambda fault: not is_unreachable(machine, fault), default=only_relayed)
 
@@ -48,14 +45,15 @@ def witness_finding(
     """
     here = machine.datacenter
     known = {(row.node, row.wan_address) for row in theirs.gateways.get(here, ())}
-    link = theirs.status.towards(here)
+    link = theirs.towards(here)
     if link is None or (machine.node, wan_address) not in known:
         return machine.found(
             causes.GATEWAY_UNPUBLISHED, f"{witness} does not know the gateway at this address yet"
         )
-    ours = (row for row in link.warnings if any(machine.node in step.nodes for step in row.steps))
+    warnings = (row for row in link.found_by(FoundBy.ROUTE) if not row.stops_calls)
+    ours = (row for row in warnings if any(machine.node in step.nodes for step in row.steps))
     failures = [*link.outbound_faults(), *ours, *filter(None, [link.detour])]
-    return failures[0].finding(here) if failures else None
+    return failures[0].finding() if failures else None
 
 
 def branch_finding(machine: LocalMachine, witness: str, own: ProbeReport) -> Finding | None:

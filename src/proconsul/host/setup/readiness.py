@@ -78,7 +78,7 @@ def _describe_route(machine: LocalMachine, client: Client, address: str) -> str:
     """Says how others reach the gateway. It names the address if the servers do not respond."""
     with suppress(ApiError):
         report = to_report(client.federation.links(towards=machine.datacenter), ProbeReport)
-        if machine.datacenter in report.status.outbound_only:
+        if machine.datacenter in report.outbound_only:
             return "through its tunnels"
     return f"at {address}"
 

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from msgspec.structs import replace
-
-from proconsul.domain.diagnosis.causes import calls, edge, health, routes, services
+from proconsul.domain.diagnosis.causes import calls, edge, health, routes
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding, Severity, declared_in
 from proconsul.domain.diagnosis.ordering import root_causes_first
-from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute
+from proconsul.federation.status.reports import ProbeSummary
 from proconsul.federation.status.status_report import FederationStatus
-from proconsul.federation.status.summary import findings_of, probed_findings
 from proconsul.host.status.observations import LocalMachine, ObservedLinks, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.peering.status.report import PeerRow
@@ -37,18 +35,18 @@ def link_rows(machine: LocalMachine, links: ObservedLinks | Unobserved) -> Itera
             own = (row.lineage for row in report.datacenters if row.local and row.lineage)
             yield from (StatusRow("Raft", lineage.describe()) for lineage in own)
         # Peers, API gateways, services, upkeep and this machine's own names have their rows.
-        shown = {health.NAMESAKES, *declared_in(vars(edge)), *declared_in(vars(services))}
+        shown = {health.NAMESAKES, *declared_in(vars(edge))}
         findings = [
             each
-            for each in findings_of(replace(report, upkeep=()))
-            if not each.peer and each.cause not in shown
+            for each, row in report.shown().items()
+            if row.found_by is not FoundBy.SITE_REPORT and not each.peer and each.cause not in shown
             if (each.cause, each.datacenter, each.node)
             != (SERVICE_NOT_RESTORED, here, machine.node.lower())
         ]
         yield from _datacenter_rows(here, report, findings, is_healthy=report.healthy)
         yield from map(peer_row, report.peering.peers if report.peering else ())
     elif report:
-        findings = list(probed_findings(report, here))
+        findings = list(report.shown())
         is_healthy = not any(finding.severity.is_fault for finding in findings)
         yield from _datacenter_rows(here, report, findings, is_healthy=is_healthy)
 
@@ -58,7 +56,7 @@ def _datacenter_rows(
 ) -> Iterator[StatusRow]:
     links = [
         _link_row(probe, findings, is_branch=probe.datacenter in report.branches)
-        for probe in report.datacenters
+        for probe in report.routes.values()
         if probe.datacenter != here
     ]
     shown = {link.finding for link in links}
@@ -90,16 +88,17 @@ def _grouped(links: Sequence[StatusRow]) -> Iterator[StatusRow]:
             yield first
 
 
-def _link_row(probe: DatacenterProbe, findings: Sequence[Finding], *, is_branch: bool) -> StatusRow:
+def _link_row(probe: ProbedRoute, findings: Sequence[Finding], *, is_branch: bool) -> StatusRow:
     subject = f"Link to {probe.datacenter}" + (" (branch)" if is_branch else "")
     if probe.offline:
         return StatusRow(subject, f"offline, last contact {probe.last_seen or 'not known here'}")
     own = [finding for finding in findings if finding.datacenter == probe.datacenter]
     faults = [finding for finding in own if finding.severity.is_fault] or own
-    if faults and (probe.cause or probe.problems):
+    if faults and (probe.failure or probe.problems):
         return StatusRow.of(subject, faults[0])
     state = f"works, {probe.round_trip_ms or 0:.0f} ms" + (probe.via and f" via {probe.via}")
-    if detour := next((finding for finding in own if finding.cause is routes.DETOUR), None):
+    if probe.detour:
+        detour = probe.detour.finding()
         return StatusRow(subject, f"{state}, but {detour.reason}", detour, is_tolerated=True)
     return StatusRow(subject, state)
 
@@ -121,7 +120,7 @@ def cut_datacenters(links: ObservedLinks | Unobserved, here: str) -> set[str]:
     if isinstance(links, Unobserved):
         return set()
     cut = {name for name, has_leader in links.has_leader.items() if not has_leader}
-    for probe in links.probes.datacenters if links.probes else ():
+    for probe in links.probes.routes.values() if links.probes else ():
         causes = {fault.finding().cause for fault in probe.outbound_faults()} - {routes.NO_LEADER}
         if probe.datacenter != here and (probe.offline or not causes.isdisjoint(routes.CUTS)):
             cut.add(probe.datacenter)
@@ -133,4 +132,4 @@ def awaited_server(links: ObservedLinks | Unobserved, here: str) -> Finding | No
     if isinstance(links, Unobserved) or not links.probes:
         return None
     own = links.probes.towards(here)
-    return own.awaited.finding(here) if own and own.awaited else None
+    return own.awaited.finding() if own and own.awaited else None

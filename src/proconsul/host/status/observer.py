@@ -192,9 +192,7 @@ class _AgentObserver:
             client = self._machine.agent(AgentTokenKind.AGENT_MASTER, LINKS_S)
             return ObservedLinks(to_report(client.federation.status(), FederationStatus))
         try:
-            return ObservedLinks(
-                to_report(self._reader(LINKS_S).federation.links(), ProbeReport).status
-            )
+            return ObservedLinks(to_report(self._reader(LINKS_S).federation.links(), ProbeReport))
         except ApiError:
             names = set(self._reader().catalog.datacenters()) - {self._machine.config.datacenter}
             return ObservedLinks(

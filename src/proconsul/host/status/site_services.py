@@ -66,7 +66,7 @@ def _unreported(observed: MachineObservations) -> Iterator[StatusRow]:
     probes = None if isinstance(observed.links, Unobserved) else observed.links.probes
     if not (probes and isinstance(observed.sites, FindingsReport)):
         return
-    working = {row.datacenter for row in probes.datacenters if row.reachable and not row.problems}
+    working = {name for name, row in probes.routes.items() if row.reachable and not row.problems}
     if names := [
         row.name for row in observed.sites.sites if not row.reports and row.name in working
     ]:

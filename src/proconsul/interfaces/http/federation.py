@@ -15,7 +15,7 @@ from proconsul.domain.federation.states import (
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import refused
-from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.json_body import Rows, report_as_rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import meta_view
@@ -80,10 +80,7 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
 async def status(api: HttpApi, req: ApiRequest) -> Response:
     """Reports the route to every datacenter, or where it fails."""
     report = await api.agent.federation_status(api.token(req))
-    from proconsul.federation.status.status_report import public_json  # clients never load it
-    from proconsul.federation.status.summary import with_severities
-
-    return api.json(req, public_json(with_severities(report)))
+    return api.json(req, report_as_rows(report))
 
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:

@@ -5,15 +5,17 @@ Commands, agents and servers may differ in version, so a new field needs a defau
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from msgspec import field
-from msgspec.structs import replace
+from msgspec import field, json
+from msgspec.structs import asdict, replace
 
-from proconsul.domain.base import ReportRecord
-from proconsul.domain.diagnosis.catalog import cause_named, received_finding
+from proconsul.domain.base import ReportRecord, prepared
+from proconsul.domain.diagnosis.catalog import cause_named, received_finding, received_remedy
 from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.federation.states import ServerReport
+from proconsul.domain.golang.json import to_json
 
 WORKS, DEGRADED, UNKNOWN, FAILS = HEALTHS = "works", "degraded", "unknown", "fails"
 """From the best case to the worst. `degraded` is a warning about something that may be intended."""
@@ -63,6 +65,28 @@ class PeeringReport(ReportRecord, frozen=True):
             yield from peer.findings()
         for row in self.problems:
             yield received_finding(row, area=peering)
+
+    def encoded(self) -> ServerReport:
+        """Returns the response of an RPC."""
+        sent = self.mapped(lambda row: _SentProblem(**asdict(row), health=health_of(row)))
+        return ServerReport(to_json(sent).decode())
+
+    @classmethod
+    def decoded(cls, response: ServerReport) -> PeeringReport:
+        """Returns the report of an RPC, whose unknown steps keep their text. Raises `msgspec.DecodeError`."""
+        report = json.decode(response.document, type=prepared(PeeringReport))
+        return report.mapped(lambda row: row.with_steps(received_remedy(row.remedy, row.steps)))
+
+    def mapped(self, change: Callable[[FindingRow], FindingRow]) -> PeeringReport:
+        """Returns the report with each of its problems changed."""
+        peers = (replace(peer, problems=tuple(map(change, peer.problems))) for peer in self.peers)
+        return PeeringReport(tuple(peers), tuple(map(change, self.problems)))
+
+
+class _SentProblem(FindingRow, frozen=True):
+    """Release 0.3.0 takes every problem without `Health` for critical. Remove in 0.5.0."""
+
+    health: str = ""
 
 
 def health_of(problem: FindingRow) -> str:

@@ -27,7 +27,6 @@ from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.peering.types import ACTIVE
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
-from proconsul.peering.status.document import decode_peering, encode_peering
 from proconsul.peering.status.report import PeeringReport
 from proconsul.peering.status.routes import read_gateway_rules, route_problem
 from proconsul.peering.tracker import StreamTracker
@@ -89,7 +88,9 @@ class PeeringReporter:
         for server in filter(_reports, self._router.servers(datacenter)):
             try:
                 call = self._routes.send(server.destination, method.name, request, deadline)
-                return decode_peering(decode(await complete_by(deadline, call), ServerReport))
+                return PeeringReport.decoded(
+                    decode(await complete_by(deadline, call), ServerReport)
+                )
             except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:
                 failure = error
                 if not isinstance(error, HopError):
@@ -177,12 +178,12 @@ class PeeringReporter:
         async def status(request: DCSpecificRequest, call: Call) -> ServerReport:
             if not call.authorizer.peering_read():
                 raise PermissionDeniedError(_NEEDS)
-            return encode_peering(await self.report(request.token, call.authorizer))
+            return (await self.report(request.token, call.authorizer)).encoded()
 
         async def unfiltered(_request: DCSpecificRequest, _call: Call) -> ServerReport:
             if not self._context.config.verifies_calling_servers:
                 raise PermissionDeniedError(f"{_NEEDS}, because servers' names are not verified")
-            return encode_peering(await self.report("", EVERYTHING))
+            return (await self.report("", EVERYTHING)).encoded()
 
         async def streams(request: InspectRequest, _call: Call) -> ServerReport:  # noqa: ASYNC124 - as all handlers
             if not self._context.is_leader:

@@ -9,16 +9,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
-    certificates,
     health,
-    machine,
-    maintenance,
-    replication,
-    routes,
     services,
-    snapshots,
-    storage,
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.diagnosis.site_report import (
@@ -32,37 +26,7 @@ from proconsul.util.printable import plain_name, plain_text
 TARGETS_MAX = 32
 ACCOUNT_PERIODS_MAX = 50
 INSTANCES_MAX = 1 << 20
-OWN_CAUSES = {
-    cause.code: cause
-    for cause in (
-        *declared_in(vars(storage)),
-        *maintenance.PLANNED,
-        certificates.BRANCH_ROOT_EXPIRES,
-        certificates.EXPIRES,
-        health.BRANCH_OBSTACLE,
-        health.LEAF_INVALID,
-        health.MACHINE_COPY,
-        health.MACHINE_GATEWAY,
-        health.MACHINE_LEFT,
-        health.MACHINE_LOCKED_OUT,
-        health.MACHINE_SILENT,
-        health.MACHINE_TOKEN,
-        health.PROXY_TOKEN,
-        health.UNCHECKED,
-        machine.SERVICE_NOT_RESTORED,
-        replication.FAILS,
-        replication.KEYS_CONFLICT,
-        replication.KEYS_DIVERGED,
-        routes.BRANCH_ROOT_EXPIRED,
-        routes.CLOCK_SKEW,
-        routes.DETOUR,
-        routes.NO_LEADER,
-        routes.SERVER_UNREACHABLE,
-        snapshots.FAIL,
-        snapshots.OVERDUE,
-    )
-}
-"""The causes that a branch may name. No remedy discloses a secret to it, or has a command for elsewhere."""
+_REPORTABLE = {cause.code: cause for cause in CAUSES if cause.branch_may_report}
 _SERVICE_CAUSES = frozenset(cause.code for cause in declared_in(vars(services)))
 
 
@@ -124,14 +88,14 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
         return replace(checked, kind="site", severity=Severity.NOTE)
     if row.cause == h.LEADER:
         return replace(checked, kind="", name="", severity=Severity.NOTE)
-    cause = OWN_CAUSES.get(row.cause, health.BRANCH_REPORTS)
+    cause = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS)
     if row.kind == "peer":  # Its reason names the peer, which not every reader may see.
         return replace(checked, cause=cause.code)
     return replace(checked, cause=cause.code, kind="", name="")
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
-    finding = OWN_CAUSES.get(row.cause, health.BRANCH_REPORTS).found(
+    finding = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS).found(
         quoted_reason(branch, row.reason),
         datacenter=branch,
         node=plain_name(row.node),

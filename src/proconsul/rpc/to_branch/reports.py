@@ -35,10 +35,14 @@ ROWS_MAX = 40
 """The limit for a list or a map."""
 SERIES_MAX = 400
 """The limit for a series in time, whose latest items are kept."""
+LINK_ROWS_MAX = 200
+"""The limit for the probes and for the findings of a report on links, which cover several datacenters."""
 _DEPTH_MAX = 12
 _NUMBER_MAX = 1 << 53
 _SERIES = frozenset({"Points"})
-_NAMES = frozenset({"Node", "ID", "ServiceID", "Address", "WanAddress", "Name", "Via", "Others"})
+_NAMES = frozenset(
+    {"Node", "ID", "ServiceID", "Address", "WanAddress", "Name", "Via", "Others", "Target"}
+)
 _ABOUT_PEERS = methods.INTERNAL_PEERING_STATUS, methods.INTERNAL_UNFILTERED_PEERING_STATUS
 _ABOUT_LINKS = (
     methods.INTERNAL_FEDERATION_SURVEY,
@@ -119,10 +123,13 @@ class _Rewriter:
             "LastError": f"{branch} reports an error",  # The text would select a remedy.
             "Promotions": (),
             "Offline": False,
+            "SeenFrom": branch,
+            "DependsOn": (),
         }
         # A finding about peers may lack a place, and could then explain those of all datacenters.
         causes = declared_in(vars(peering)) if method in _ABOUT_PEERS else CAUSES
         self._codes = {cause.code for cause in causes}
+        self._long_lists = ("Probes", "Findings") if method in _ABOUT_LINKS else ()
         if method not in _ABOUT_LINKS:
             self._replacements["Datacenter"] = branch
 
@@ -139,7 +146,8 @@ class _Rewriter:
                 named = ((plain_text(name), item) for name, item in fields)
                 return {name: self.rewrite(name, item, depth + 1) for name, item in named}
             case list():
-                items = value[-SERIES_MAX:] if key in _SERIES else value[:ROWS_MAX]
+                limit = LINK_ROWS_MAX if key in self._long_lists and depth == 1 else ROWS_MAX
+                items = value[-SERIES_MAX:] if key in _SERIES else value[:limit]
                 return [self.rewrite(key, item, depth + 1) for item in items]
             case str() if value:
                 return self._string(key, value)

@@ -45,37 +45,43 @@ REPORT: dict[str, Any] = {
             "Local": False,
             "Reachable": False,
             "RoundTripMS": None,
-            "Hop": "TLS",
-            "Part": "TLS",
-            "Cause": "certificate-lacks-name",
-            "Reason": "certificate is not valid",
-            "Remedy": "issue another",
-            "NeededName": "s1.server.dc1.consul",
-            "OfferedNames": ["server.dc1.consul"],
             "Leader": "",
             "AliveServers": 1,
             "FailedServers": 1,
-            "Servers": [
-                {
-                    "Node": "s1", "Address": "10.0.0.1:8300", "Status": "alive",
-                    "Reachable": False, "RoundTripMS": None, "Hop": "TLS", "Cause": "x",
-                    "Reason": "certificate is not valid", "Remedy": "",
-                },
-            ],
-            "Gateways": [
-                {
-                    "Address": "10.2.0.1:8443", "Source": "catalog", "LastDial": "ok",
-                    "Reachable": True, "RoundTripMS": 1.25,
-                },
-                {
-                    "Address": "10.2.0.2:8443", "Source": "configured", "LastDial": "failed",
-                    "Reachable": False, "RoundTripMS": None, "Hop": "dial", "Cause": "y",
-                    "Part": "dial", "Reason": "connection refused", "Remedy": "start it",
-                },
-            ],
             "FederationState": None,
             "UnusableGateways": [{"Address": "10.2.0.3:8443", "Reason": "critical check 'x'"}],
         },
+    ],
+    "Probes": [
+        {
+            "Datacenter": "dc1", "Kind": "server", "Node": "s1", "Address": "10.0.0.1:8300",
+            "Status": "alive", "FailedHop": "TLS",
+        },
+        {
+            "Datacenter": "dc1", "Kind": "gateway", "Address": "10.2.0.1:8443", "Source": "catalog",
+            "LastDial": "ok", "RoundTripMS": 1.25,
+        },
+        {
+            "Datacenter": "dc1", "Kind": "gateway", "Address": "10.2.0.2:8443", "Source": "configured",
+            "LastDial": "failed", "FailedHop": "dial",
+        },
+    ],
+    "Findings": [
+        {
+            "Datacenter": "dc1", "FoundBy": "call", "Severity": "critical", "Hop": "TLS", "Part": "TLS",
+            "Cause": "certificate-lacks-name", "Reason": "certificate is not valid",
+            "Remedy": "issue another", "NeededName": "s1.server.dc1.consul",
+            "OfferedNames": ["server.dc1.consul"],
+        },
+        {
+            "Datacenter": "dc1", "FoundBy": "server", "Target": "s1", "IsDetail": True, "Cause": "x",
+            "Reason": "certificate is not valid",
+        },
+        {
+            "Datacenter": "dc1", "FoundBy": "gateway", "Target": "10.2.0.2:8443", "IsDetail": True,
+            "Cause": "y", "Reason": "connection refused", "Remedy": "start it",
+        },
+        {"Datacenter": "dc2", "FoundBy": "own-server", "Cause": "z", "Remedy": "renew it"},
     ],
 }  # fmt: skip
 
@@ -139,9 +145,8 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
 def test_a_gateway_works_although_the_servers_behind_it_are_stopped(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    (row,) = REPORT["Datacenters"]
-    gateway = {**row["Gateways"][1], "Hop": "SNI", "Cause": "remote-servers-unreachable"}
-    with agent({**REPORT, "Datacenters": [{**row, "Gateways": [gateway]}]}) as address:
+    finding = {**REPORT["Findings"][2], "Cause": "remote-servers-unreachable"}
+    with agent({**REPORT, "Probes": REPORT["Probes"][2:], "Findings": [finding]}) as address:
         assert status(address) == 1
     text = capsys.readouterr().out
     assert " 1 of 1 work " in text
@@ -151,15 +156,14 @@ def test_a_gateway_works_although_the_servers_behind_it_are_stopped(
 def test_a_server_that_responds_is_alive_before_gossip_knows_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    (row,) = REPORT["Datacenters"]
-    server = {"Node": "s2", "Status": "failed", "Reachable": True}
-    with agent({**REPORT, "Datacenters": [{**row, "Servers": [server]}]}) as address:
+    server = {"Datacenter": "dc1", "Kind": "server", "Node": "s2", "Status": "failed"}
+    with agent({**REPORT, "Probes": [server]}) as address:
         status(address)
     assert " 2 alive  " in capsys.readouterr().out
 
 
 def test_json_is_the_report_as_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    healthy = {**REPORT, "Healthy": True, "Replication": None, "Datacenters": []}
+    healthy = {**REPORT, "Healthy": True, "Replication": None, "Datacenters": [], "Findings": []}
     with agent(healthy) as address:
         assert status(address, "-format=json") == 0
         assert json.loads(capsys.readouterr().out) == healthy

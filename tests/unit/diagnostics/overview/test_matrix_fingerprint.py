@@ -5,24 +5,20 @@ from __future__ import annotations
 from proconsul.diagnostics.overview.findings import Freshness
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.operator.types import RaftServer
+from proconsul.federation.status.probed_route import ProbedRoute
 from proconsul.federation.status.reports import (
-    DatacenterProbe,
     ProbeReport,
-    ProbeSummary,
     ReplicaProgress,
 )
+from tests.support.probe_report_support import summary
 
 
 def _fingerprint(
     address: str = "10.0.0.1:8300", lag_rows: int = 0, *, has_peers: bool | None = None
 ) -> int:
     replica = ReplicaProgress("intentions", running=True, lag_rows=lag_rows)
-    probes = () if has_peers is None else (DatacenterProbe(datacenter="dc2", has_peers=has_peers),)
-    report = ProbeReport(
-        ProbeSummary("s1", "dc1", probes),
-        {},
-        (replica,),
-    )
+    probes = () if has_peers is None else (ProbedRoute(datacenter="dc2", has_peers=has_peers),)
+    report = ProbeReport(**summary(*probes), gateways={}, replicas=(replica,))
     peers = [RaftServer(node="s1", address=address)]
     return compose("dc2", {"dc2": Observation(Freshness.LIVE, None, report, peers)}, 0).fingerprint
 

@@ -9,7 +9,8 @@ from proconsul.diagnostics.overview.causes import root_causes
 from proconsul.diagnostics.overview.findings import Freshness, State
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import FindingRow
-from proconsul.federation.status.reports import Probe
+from proconsul.federation.status.completion import of_health
+from proconsul.federation.status.probed_route import FoundBy, ProbeFinding
 
 
 def failure(fault: str | None) -> rows.Evaluation:
@@ -59,8 +60,8 @@ def test_a_mere_timeout_is_explained_by_a_known_fault_of_that_datacenter() -> No
 def test_gossip_keys_are_one_cause_if_both_a_probe_and_a_health_check_find_them() -> None:
     problem = FindingRow(cause="gossip-key", reason="Reason.", fault="gossip-key/")
     links = [rows.Link(State.DEGRADED, problem, "a", "b")]
-    check = Probe.of_health(routes.GOSSIP_KEY.found())
-    found = root_causes("a", "a", [], links, reported={check.finding("c"): check})
+    check = of_health(routes.GOSSIP_KEY.found(), "c", "c")
+    found = root_causes("a", "a", [], links, reported={check.finding(): check})
     assert [cause.id for cause in found] == ["gossip-key/"]
 
 
@@ -70,7 +71,9 @@ def test_a_gateway_that_works_from_inside_is_not_suspected_of_being_down() -> No
     )
     links = [rows.Link(State.FAILS, silence, "b", "a")]
     outside = routes.UNREACHABLE_FROM_OUTSIDE.code
-    own = Probe(reachable=False, cause=outside, fault="gateway/a", inbound=True)
-    (found,) = root_causes("a", "a", [], links, reported={own.finding("b"): own})
+    own = ProbeFinding(
+        datacenter="b", cause=outside, fault="gateway/a", found_by=FoundBy.RETURN_ROUTE
+    )
+    (found,) = root_causes("a", "a", [], links, reported={own.finding(): own})
     assert found.problem.cause == outside
     assert found.links == ["b/a"]

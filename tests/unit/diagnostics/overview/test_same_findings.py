@@ -24,62 +24,64 @@ from proconsul.domain.diagnosis.findings import (
 )
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Step, investigate
-from proconsul.federation.status.reports import Probe, ProbeReport
-from proconsul.federation.status.status_report import (
-    DatacenterRow,
-    FederationStatus,
-    ProblemRow,
-    WarningRow,
-)
-from proconsul.federation.status.summary import findings_of
+from proconsul.federation.status.completion import of_health
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
+from proconsul.federation.status.reports import ProbeReport
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.util.clock import rfc3339
+from tests.support.probe_report_support import failure, summary
 
-HEALTHY = DatacenterRow(datacenter="dc2", reachable=True, round_trip_ms=1.0)
+HEALTHY = ProbedRoute(datacenter="dc2", reachable=True, round_trip_ms=1.0)
 FUTURE = Cause("solar-flare", Component.LINK, Severity.CRITICAL, "It is new.", investigate("hide"))
 
 
-def status_with(row: DatacenterRow) -> FederationStatus:
-    own = replace(HEALTHY, datacenter="dc1", local=True)
-    return FederationStatus(
-        node="s1",
-        primary_datacenter="dc1",
-        datacenters=(own, row),
-        datacenter="dc1",
-        leader=True,
-        healthy=False,
-        route="",
+OWN = replace(HEALTHY, datacenter="dc1", local=True)
+
+
+def status_with(*probed: ProbedRoute, here: str = "dc1") -> FederationStatus:
+    fields = summary(*probed, here=here)
+    return FederationStatus(**fields, datacenter=here, leader=True, healthy=False, route="")
+
+
+def observed(*probed: ProbedRoute, here: str = "dc1") -> Observation:
+    return Observation(
+        Freshness.LIVE, None, ProbeReport(**summary(*probed, here=here), gateways={})
     )
 
 
-def faulty_rows() -> Iterator[tuple[Cause, Severity, DatacenterRow]]:
-    """Yields each cause in each position of a report, with the severity that it has there."""
+def with_finding(row: ProbeFinding) -> ProbedRoute:
+    is_reachable = row.found_by is not FoundBy.CALL
+    return replace(HEALTHY, datacenter=row.datacenter, reachable=is_reachable, findings=(row,))
+
+
+def cut_primary(cause: Cause) -> ProbedRoute:
+    return with_finding(failure("dc1", cause.code, fault=f"{cause.component}/dc1"))
+
+
+def faulty_rows() -> Iterator[tuple[Cause, Severity, ProbedRoute]]:
+    """Yields each cause with each origin and severity that a server can give it."""
     for cause in (*declared_in(vars(routes)), *handshakes.ALL, FUTURE):
         if cause is routes.OFFLINE:  # It never becomes a finding.
             continue
         fields = {
-            "cause": cause.code,
             "reason": "it fails",
             "remedy": cause.found().advice,
             "steps": (Step("hide"),) if cause is FUTURE else cause.found().remedy,
             "fault": f"{cause.component}/dc2",
         }
-        yield cause, Severity.CRITICAL, replace(HEALTHY, reachable=False, **fields)
-        yield (
-            cause,
-            Severity.CRITICAL,
-            replace(HEALTHY, problems=(replace(ProblemRow(), **fields),)),
-        )
-        yield cause, Severity.WARNING, replace(HEALTHY, warnings=(replace(WarningRow(), **fields),))
+        for found_by, severity in (
+            (FoundBy.CALL, Severity.CRITICAL),
+            (FoundBy.ROUTE, Severity.CRITICAL),
+            (FoundBy.ROUTE, Severity.WARNING),
+        ):
+            row = failure("dc2", cause.code, found_by, severity=severity, **fields)
+            yield cause, severity, with_finding(row)
     for cause in (*declared_in(vars(health)), *declared_in(vars(storage)), FUTURE):
-        if cause.severity.is_fault:
-            row = replace(HEALTHY, findings=(Probe.of_health(cause.found()),))
-        else:
-            row = replace(HEALTHY, warnings=(WarningRow.of_health(cause.found()),))
-        yield cause, cause.severity, row
+        yield cause, cause.severity, with_finding(of_health(cause.found(), "dc2", "dc2"))
 
 
 def test_a_health_check_that_begins_with_a_name_blames_no_connection() -> None:
-    probe = Probe.of_health(storage.DISK_LOW.found("s1 has little space"))
+    probe = of_health(storage.DISK_LOW.found("s1 has little space"), "dc1", "dc1")
     assert problem_of(probe).reason == "The check finds: s1 has little space."
 
 
@@ -90,11 +92,11 @@ def test_a_name_cannot_add_a_command_to_a_remedy() -> None:
 
 
 def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
-    healthy = Observation(Freshness.LIVE, None, ProbeReport(status_with(HEALTHY), {}))
+    healthy = observed(OWN, HEALTHY)
     for cause, severity, row in faulty_rows():
-        status = status_with(row)
+        status = status_with(OWN, row)
         advice = cause.found().advice
-        (finding,) = findings_of(status)
+        (finding,) = status.shown()
         assert (finding.cause.code, finding.severity, finding.advice) == (
             cause.code,
             severity,
@@ -106,7 +108,7 @@ def test_every_cause_has_the_same_severity_and_remedy_everywhere() -> None:
         assert f"{label} ({cause.code})" in printed
         assert f"what to do: {advice}" in printed
 
-        own = replace(healthy, probe_report=ProbeReport(status, {}))
+        own = observed(OWN, row)
         (shown,) = compose("dc1", {"dc1": own, "dc2": healthy}, 0.0).causes
         assert (shown.problem.cause, shown.state.severity) == (cause.code, severity)
         assert shown.problem.advice == sentence(advice)
@@ -120,31 +122,24 @@ def test_a_certificate_is_a_fault_once_it_has_expired(left_s: int, severity: Sev
     end = str(rfc3339(now_s + left_s))
     problem = FindingRow.of(EXPIRES.found(severity=severity))
     row = CertificateRow("agent TLS", "CN=s1", end, ends_soon=True, problem=problem)
-    status = replace(status_with(HEALTHY), healthy=True).with_certificates((row,), now_s)
-    assert [finding.severity for finding in findings_of(status)] == [severity]
+    status = replace(status_with(OWN, HEALTHY), healthy=True).with_certificates((row,))
+    assert [finding.severity for finding in status.shown()] == [severity]
     assert status.healthy is not severity.is_fault
 
 
 def test_replication_that_fails_because_of_a_cut_has_no_remedy_of_its_own() -> None:
-    behind = replace(HEALTHY, findings=(Probe.of_health(replication.FAILS.found()),))
-    assert "".join(render(status_with(behind))).count("what to do") == 1
+    behind = with_finding(of_health(replication.FAILS.found(), "dc2", "dc2"))
+    assert "".join(render(status_with(OWN, behind))).count("what to do") == 1
     for cut in routes.CUTS:
-        primary = DatacenterRow(
-            datacenter="dc1", cause=cut.code, reason="it fails", fault=f"{cut.component}/dc1"
-        )
-        status = replace(status_with(behind), datacenter="dc3", datacenters=(primary, behind))
+        status = status_with(cut_primary(cut), behind, here="dc3")
         assert "".join(render(status)).count("what to do") == 1, cut.code
 
 
 def test_no_cut_to_the_primary_hides_the_remedy_of_a_locked_out_machine() -> None:
     lockout = health.MACHINE_LOCKED_OUT.found(datacenter="dc2", node="c2")
-    own = replace(HEALTHY, local=True, findings=(Probe.of_health(lockout),))
+    own = replace(with_finding(of_health(lockout, "dc2", "dc2")), local=True)
     for cut in routes.CUTS:
-        primary = DatacenterRow(
-            datacenter="dc1", cause=cut.code, reason="it fails", fault=f"{cut.component}/dc1"
-        )
-        report = ProbeReport(replace(status_with(own), datacenters=(primary, own)), {})
-        views = {"dc1": Observation(), "dc2": Observation(Freshness.LIVE, None, report)}
+        views = {"dc1": Observation(), "dc2": observed(cut_primary(cut), own, here="dc2")}
         first, second = compose("dc2", views, 0.0).causes
         assert first.problem.cause == cut.code
         assert second.problem.advice == sentence(lockout.advice)

@@ -17,12 +17,11 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.status.failures import failure_of
-from proconsul.federation.status.reports import Probe
 from proconsul.net.tcp import ConnectError
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
-from tests.support.probe_report_support import Servers, probe
+from tests.support.probe_report_support import Servers, failure, probe
 from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 
@@ -65,7 +64,7 @@ async def test_a_path_ends_at_the_hop_that_fails(hop: str, cause: str, passed: s
     ],
 )
 def test_reasons_become_sentences_and_names_keep_their_case(reason: str, shown: str) -> None:
-    assert problem_of(Probe(reachable=False, reason=reason)).reason == shown
+    assert problem_of(failure("dc2", "rpc", reason=reason)).reason == shown
 
 
 def test_a_failed_lookup_has_a_cause_of_its_own() -> None:

@@ -18,7 +18,6 @@ from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.federation.remedies import Action, run
 from proconsul.rpc import methods
-from proconsul.rpc.to_branch.findings import OWN_CAUSES
 from proconsul.rpc.to_branch.responses import checked_response
 from tests.unit.diagnostics.inventory.test_what_if import NAMES, Federation
 
@@ -141,7 +140,7 @@ def test_a_branch_blames_only_itself_and_supplies_no_command(
 
 
 def test_the_remedies_that_a_branch_can_select_concern_only_itself() -> None:
-    for cause in OWN_CAUSES.values():
+    for cause in (cause for cause in CAUSES if cause.branch_may_report):
         for step in cause.remedy_for(datacenter="shop", node="box"):
             is_local = step.datacenter == "shop" or step.action in (Action.WAIT, Action.INVESTIGATE)
             assert is_local or step.argv[-1] == "shop/box", cause

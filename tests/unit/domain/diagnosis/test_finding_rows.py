@@ -10,13 +10,9 @@ from msgspec.structs import replace
 
 from proconsul.client import models
 from proconsul.domain.diagnosis.catalog import CAUSES
-from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.federation.remedies import Step, investigate, restart_agent, run
 from proconsul.domain.federation.states import ServerReport
-from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary, ServerProbe
-from proconsul.federation.status.summary import with_severities
-from proconsul.peering.status.document import decode_peering, encode_peering
+from proconsul.peering.status.report import PeeringReport
 from proconsul.rpc import methods
 from proconsul.rpc.to_branch.reports import checked_report
 
@@ -71,28 +67,15 @@ def test_a_name_adds_no_command() -> None:
     assert step.commands == ("proconsul reload",)
 
 
-def test_a_failed_probe_gets_the_severity_of_its_position() -> None:
-    code = routes.SERVER_UNREACHABLE.code
-    sent = DatacenterProbe(
-        datacenter="dc2",
-        reachable=True,
-        problems=(Probe(cause=code, fault="gateway/dc2", severity=Severity.NOTE),),
-        servers=(ServerProbe(cause=code, fault="servers/dc2"),),
-    )
-    (row,) = with_severities(ProbeSummary("s1", "dc1", (sent,))).datacenters
-    severities = [probe.severity for probe in (row, *row.problems, *row.servers)]
-    assert severities == [None, "critical", "warning"]
-
-
 @pytest.mark.parametrize(
     ("health", "severity"), [("degraded", "warning"), ("unknown", "unknown"), ("fails", "critical")]
 )
 def test_the_report_on_peers_is_exchanged_with_release_0_3_0(health: str, severity: str) -> None:
-    report = decode_peering(peering_response(Health=health, Severity=severity))
+    report = PeeringReport.decoded(peering_response(Health=health, Severity=severity))
     for row in (*report.problems, *report.peers[0].problems):
         assert row.severity == severity
         assert row.steps[0].commands == ("proconsul reload",)
-    sent = json.loads(encode_peering(report).document)
+    sent = json.loads(report.encoded().document)
     for problem in (*sent["Problems"], *sent["Peers"][0]["Problems"]):
         assert problem.keys() >= PROBLEM.keys()
         assert problem["Health"] == health
@@ -101,6 +84,8 @@ def test_the_report_on_peers_is_exchanged_with_release_0_3_0(health: str, severi
 def test_a_branch_supplies_no_command() -> None:
     step = {"Action": "later", "What": "`reboot`", "Commands": ["reboot"]}
     response = peering_response(Remedy="`reboot`", Steps=[step])
-    assert decode_peering(response).problems[0].steps[0].commands == ("reboot",)
+    assert PeeringReport.decoded(response).problems[0].steps[0].commands == ("reboot",)
     checked = checked_report(methods.INTERNAL_PEERING_STATUS, response, "shop1")
-    assert decode_peering(checked).problems[0].steps[0].commands == ("proconsul federation status",)
+    assert PeeringReport.decoded(checked).problems[0].steps[0].commands == (
+        "proconsul federation status",
+    )

@@ -41,5 +41,5 @@ async def test_the_probe_report_has_none_of_the_details_of_the_status_report() -
             methods.INTERNAL_FEDERATION_SURVEY, f.ServerReportRequest(datacenter="dc1")
         )
     report = msgspec.json.decode(response.document, type=ProbeReport)
-    assert report.status.datacenters[0].servers[0].reachable
+    assert [(probe.kind, probe.failed_hop) for probe in report.probes] == [("server", "")]
     assert encoded(report) == response

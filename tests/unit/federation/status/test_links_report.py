@@ -1,27 +1,72 @@
-"""What a token that only reads the catalog learns from the servers' probes."""
+"""What readers learn from a server's probes: a token that only reads the catalog, and other releases."""
 
 from __future__ import annotations
 
+import json
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.base import prepared
+from proconsul.domain.diagnosis.causes import routes, storage
+from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.federation.status import documents, reports
+from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, UnusableGateway
+from tests.support.probe_report_support import failure, probe, summary
 
 
 def test_the_links_have_nothing_about_machines_or_replication() -> None:
-    private = reports.Probe(part=reports.HEALTH, reason="private")
-    row = reports.DatacenterProbe(
-        reason="public",
-        problems=(reports.Probe(reason="public"),),
-        warnings=(private, reports.Probe(reason="public")),
-        findings=(private,),
-        servers=(reports.ServerProbe(reason="private"),),
-        gateways=(reports.GatewayProbe(reason="private"),),
+    public = FoundBy.CALL, FoundBy.ROUTE, FoundBy.RETURN_ROUTE
+    route = ProbedRoute(
+        datacenter="dc2",
+        leader="private",
+        unusable_gateways=(UnusableGateway("lan", "private"),),
+        probes=(Probe(datacenter="dc2", kind=FoundBy.SERVER, node="private"),),
+        findings=tuple(
+            failure("dc2", "rpc", kind, reason="public" if kind in public else "private")
+            for kind in FoundBy
+        ),
     )
     gateway = reports.RegisteredGateway("gw", "id", "lan", "wan", failing_check="private")
     replica = reports.ReplicaProgress("tokens", running=True, last_error="private")
     whole = documents.encoded(
-        reports.ProbeReport(
-            reports.ProbeSummary("s1", "dc1", (row,)), {"dc1": [gateway]}, (replica,)
-        )
+        reports.ProbeReport(**summary(route), gateways={"dc1": [gateway]}, replicas=(replica,))
     )
     links = documents.only_links(whole)
-    assert (whole.document.count("private"), links.document.count("private")) == (6, 0)
+    assert (whole.document.count("private"), links.document.count("private")) == (12, 0)
     assert links.document.count("public") == 3
+
+
+def test_a_failed_member_is_critical_only_if_its_fault_stops_calls() -> None:
+    code = routes.SERVER_UNREACHABLE.code
+    findings = (
+        failure("dc2", code, FoundBy.ROUTE, fault="gateway/dc2"),
+        failure("dc2", code, FoundBy.SERVER, target="s1", fault="servers/dc2"),
+        failure("dc2", code, FoundBy.SERVER, target="s2", fault="gateway/dc2"),
+    )
+    completed = summary(ProbedRoute(datacenter="dc2", findings=findings))["findings"]
+    assert [row.severity for row in completed] == ["critical", "warning", "critical"]
+
+
+def test_neither_release_takes_the_probe_report_of_the_other_for_its_own() -> None:
+    """Release 0.3.0 requires `Status`. A reader that cannot decode a report says that it cannot tell."""
+    ours = documents.encoded(reports.ProbeReport(**summary(probe("dc2")), gateways={}))
+    assert "Status" not in json.loads(ours.document)
+    status = {"Node": "s1", "PrimaryDatacenter": "dc1", "Datacenters": [{"Datacenter": "dc2"}]}
+    for old, kind in (
+        ({"Status": status, "Gateways": {}}, reports.ProbeReport),
+        (status, reports.ProbeSummary),
+    ):
+        with pytest.raises(msgspec.ValidationError):
+            msgspec.convert(old, prepared(kind))
+
+
+def test_the_inspection_of_release_0_3_0_keeps_its_faults_and_its_warnings() -> None:
+    rows = tuple(
+        replace(FindingRow.of(cause.found()), severity=None)
+        for cause in (storage.DISK_LOW, storage.STALLED)
+    )
+    inspection = reports.Inspection(reports.Beliefs("dc2", "s1", "dc1"), True, rows, warnings=rows)
+    severities = [finding.severity for finding in inspection.found()]
+    assert severities == [Severity.CRITICAL] * 2 + [Severity.WARNING] * 2

@@ -14,9 +14,10 @@ from proconsul.diagnostics.overview.matrix import Matrix
 from proconsul.domain.diagnosis.causes.replication import KEYS_LAG
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.federation.gateway_banner import Banner
-from proconsul.federation.status.health.verdict import with_warnings_at_their_sites
-from proconsul.federation.status.status_report import FederationStatus, WarningRow
-from proconsul.federation.status.summary import findings_of
+from proconsul.federation.status.completion import completed, of_health
+from proconsul.federation.status.health.verdict import with_findings_at_their_sites
+from proconsul.federation.status.probed_route import ProbedRoute
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.runtime.scope import TaskScope
 from tests.support.many_sites import HUB, ManySites, modelled_probes
 from tests.support.probe_report_support import wall
@@ -33,7 +34,7 @@ def _model() -> Iterator[None]:
 
 
 def roots(report: FederationStatus) -> list[tuple[str, str]]:
-    ranked = root_causes_first(findings_of(report))
+    ranked = root_causes_first(report.shown())
     return [(finding.cause.code, finding.fault) for finding, root in ranked if root is None]
 
 
@@ -50,9 +51,7 @@ async def test_a_hundred_dead_sites_neither_delay_nor_fail_the_other_hundred() -
     report = await sites.status()
     assert wall() - started < 8
     assert len(report.datacenters) == 200
-    assert {
-        row.datacenter for row in report.datacenters if row.is_faulty
-    } == sites.off - sites.ships
+    assert {row.datacenter for row in report.findings if row.is_fault} == sites.off - sites.ships
     assert sites.dialled == sites.off - sites.roles.outbound_only
 
 
@@ -61,7 +60,7 @@ async def test_ships_that_are_away_are_no_fault(total: int) -> None:
     sites = ManySites(total)
     sites.off = sites.ships
     report = await sites.status()
-    assert (report.healthy, roots(report), list(report.all_remedies())) == (True, [], [])
+    assert (report.healthy, roots(report), report.shown()) == (True, [], {})
     assert {row.datacenter for row in report.datacenters if row.last_seen} == sites.ships
     assert "last contact 2001-" in "".join(render(report))
     matrix = await matrix_of(sites)
@@ -72,17 +71,21 @@ async def test_ships_that_are_away_are_no_fault(total: int) -> None:
 
 
 async def test_only_the_primary_says_who_lags_and_many_lags_are_folded() -> None:
-    def lag(name: str) -> WarningRow:
-        return WarningRow.of_health(KEYS_LAG.found(f"it lags in {name}", datacenter=name))
-
     report = await ManySites(20).status()
     liar, accused, *lagging = (row.datacenter for row in report.datacenters if not row.primary)
-    claims = {HUB: tuple(map(lag, lagging)), liar: (lag(accused),)}
-    rows = with_warnings_at_their_sites(
-        [replace(row, warnings=claims.get(row.datacenter, ())) for row in report.datacenters]
+    claims = {HUB: lagging, liar: [accused]}
+
+    def with_claims(route: ProbedRoute) -> ProbedRoute:
+        sender = route.datacenter
+        lags = (of_health(KEYS_LAG.found(), name, sender) for name in claims.get(sender, ()))
+        return replace(route, findings=tuple(lags))
+
+    probed = with_findings_at_their_sites([*map(with_claims, report.routes.values())])
+    findings = completed(probed, HUB, HUB, ())
+    assert {row.datacenter: row.seen_from for row in findings} == {liar: liar} | dict.fromkeys(
+        lagging, HUB
     )
-    assert {row.datacenter for row in rows if row.warnings} == {liar, *lagging}
-    shown = "".join(render(replace(report, datacenters=tuple(rows))))
+    shown = "".join(render(replace(report, findings=findings)))
     assert shown.count("(keys-lag)") == ALIKE_MAX + 1
 
 

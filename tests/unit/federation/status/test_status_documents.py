@@ -5,7 +5,9 @@ from __future__ import annotations
 from unittest.mock import AsyncMock, Mock
 
 from proconsul.federation.status.documents import probe_report
-from proconsul.federation.status.reports import DatacenterProbe, ProbeSummary
+from proconsul.federation.status.probed_route import ProbedRoute
+from proconsul.federation.status.reports import ProbeSummary
+from tests.support.probe_report_support import summary
 
 
 async def test_a_gateway_that_moves_during_the_probes_is_listed_at_its_old_address() -> None:
@@ -17,7 +19,7 @@ async def test_a_gateway_that_moves_during_the_probes_is_listed_at_its_old_addre
 
     def move() -> ProbeSummary:
         gateway.best_address.return_value = ("192.0.2.2", 8443)
-        return ProbeSummary("s1", "dc1", (DatacenterProbe(datacenter="dc2"),))
+        return ProbeSummary(**summary(ProbedRoute(datacenter="dc2")))
 
     for address in ("192.0.2.1:8443", "192.0.2.2:8443"):
         report = await probe_report(context, AsyncMock(side_effect=move), {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -15,8 +16,6 @@ import pytest
 from proconsul.cli.federation.status import render
 from proconsul.cli.reports import decode_report
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation.gateway_banner import (
@@ -27,16 +26,11 @@ from proconsul.domain.federation.gateway_banner import (
 )
 from proconsul.domain.federation.states import FederationState
 from proconsul.domain.federation.topology import Topology
+from proconsul.domain.golang.json import to_json
 from proconsul.federation.status import probe as status_probe
 from proconsul.federation.status.collector import gather
-from proconsul.federation.status.failures import Failure
 from proconsul.federation.status.reports import Beliefs
-from proconsul.federation.status.status_report import (
-    FederationStatus,
-    ProblemRow,
-    WarningRow,
-    public_json,
-)
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.dialer import FederationDialer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -44,7 +38,7 @@ from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.rpc import methods
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.client.direct_dialer import DirectDialer
-from proconsul.rpc.dialer import Destination, Dialer, DialStage, Purpose
+from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.table import Method
 from proconsul.server.replication.replicator import ReplicationStatus
@@ -59,11 +53,16 @@ from tests.support.federation_support import (
     soon,
     state,
 )
+from tests.support.status_json import route_in
 
 pytestmark = pytest.mark.deadline(60)
 
 
 Address = tuple[str, int]
+
+
+def as_json(report: FederationStatus) -> Any:
+    return json.loads(to_json(report))
 
 
 @dataclass
@@ -124,7 +123,7 @@ class Looker:
         special |= {"topology": Topology(), "runs_consul": lambda _: False}
         same = {name: getattr(self, name) for name in Vantage.__slots__ if name not in special}
         report = await gather(Vantage(**same, **special), self.members, soon(50))
-        assert decode_report(public_json(report), FederationStatus) == report
+        assert decode_report(as_json(report), FederationStatus) == report
         return report
 
     async def call(self, method: Method, request: Any) -> Any:
@@ -166,7 +165,7 @@ class World:
     async def row(self, datacenter: str = "dc2") -> dict[str, Any]:
         report = await self.looker.report()
         assert list(render(report))
-        return next(r for r in public_json(report)["Datacenters"] if r["Datacenter"] == datacenter)
+        return route_in(as_json(report), datacenter)
 
 
 @asynccontextmanager
@@ -235,14 +234,14 @@ async def test_a_healthy_federation(authority: TestAuthority) -> None:
         assert row["RoundTripMS"] > 0
         assert "Hop" not in row
         (server,) = row["Servers"]
-        assert server["Reachable"] is True
+        assert server["FailedHop"] == ""
         assert server["RoundTripMS"] > 0
         (gateway,) = row["Gateways"]
         assert gateway["Source"] == "catalog"
-        assert gateway["Reachable"] is True
+        assert gateway["FailedHop"] == ""
         assert gateway["LastDial"] == "ok"
         assert row["FederationState"]["UsableGateways"] == 1
-        assert "RemoteGateways" not in row
+        assert row["RemoteGateways"] == []
 
 
 async def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthority) -> None:
@@ -253,7 +252,7 @@ async def test_a_datacenter_whose_servers_all_left_is_none(authority: TestAuthor
         ]
         w.looker.members = [*w.looker.members, *gone]
         report = await w.looker.report()
-        assert [row["Datacenter"] for row in public_json(report)["Datacenters"]] == [
+        assert [row["Datacenter"] for row in as_json(report)["Datacenters"]] == [
             "dc1",
             "dc2",
             "dc4",
@@ -302,13 +301,14 @@ async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
     async with world(authority) as w:
         rows = [gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)]
         w.looker.known_states = [state("dc2", *rows)]
-        assert not (await w.row())["Warnings"], "Consul's gateways have no banner"
+        assert not (await w.looker.report()).findings, "Consul's gateways have no banner"
         w.looker.members[1] = WanServer(
             "s1", "dc2", ("10.0.0.1", 8300), "alive", serves_reports=True
         )
         row = await w.row()
         assert row["Reachable"]
-        assert " at 192.0.2.99:8443. " in row["Warnings"][0]["Reason"]
+        (warning,) = (row for row in (await w.looker.report()).findings if not row.is_fault)
+        assert " at 192.0.2.99:8443. " in warning.reason
         w.looker.fails_with = TimeoutError()
         assert "wrong-wan-address" in (await w.row())["Suspects"]
 
@@ -375,7 +375,7 @@ async def test_local_gateway_does_not_route_the_name(authority: TestAuthority) -
         del w.local.routes["server.dc2.consul"], w.local.routes["s1.server.dc2.consul"]
         row = await w.row()
         assert (row["Hop"], row["Cause"]) == ("SNI", "gateway-lacks-route")
-        assert row["RemoteGateways"][0]["Reachable"] is True
+        assert row["RemoteGateways"][0]["FailedHop"] == ""
 
 
 async def test_no_gateway_of_the_other_datacenter_is_known(authority: TestAuthority) -> None:
@@ -453,7 +453,7 @@ async def test_certificate_without_the_nodes_name(authority: TestAuthority) -> N
         assert (row["Hop"], row["Cause"]) == ("TLS", "certificate-lacks-name")
         assert row["NeededName"] == "s1.server.dc2.consul"
         assert row["OfferedNames"] == ["server.dc2.consul", "localhost"]
-        assert row["Gateways"][0]["Reachable"] is True
+        assert row["Gateways"][0]["FailedHop"] == ""
 
 
 async def test_certificate_of_another_authority(authority: TestAuthority, tmp_path: Path) -> None:
@@ -602,12 +602,12 @@ async def test_replication_in_the_report(authority: TestAuthority) -> None:
             running=True, last_success=1.0, last_error="rpc error: Permission denied", lag=2
         )
         report = await w.looker.report()
-        found = public_json(report)["Replication"]
+        found = as_json(report)["Replication"]
         assert found["LastSuccess"] == "1970-01-01T00:00:01Z"
         assert found["LastFailure"] is None
         assert "Permission denied" in found["LastError"]
         assert found["LagStates"] == 2
-        assert public_json(report)["Healthy"] is True
+        assert as_json(report)["Healthy"] is True
 
 
 @pytest.mark.slow
@@ -622,19 +622,14 @@ async def test_everything_silent_still_ends_in_time(authority: TestAuthority) ->
         assert row["Cause"] == "gateway-silent"
 
 
-async def test_the_json_has_only_the_keys_that_apply(authority: TestAuthority) -> None:
-    outcome = {"Address", "Reachable", "RoundTripMS"}
-    failure = set(FindingRow.__struct_encode_fields__)
+async def test_a_finding_is_complete_and_a_probe_has_no_verdict(authority: TestAuthority) -> None:
     async with world(authority, theirs=authority.server("other", "dc2")) as w:
-        row = await w.row()
-    assert row["Gateways"][0].keys() == outcome | {"Source", "LastDial", "Used", "Peer"}
-    assert row["Servers"][0].keys() == outcome | failure | {
-        "Node",
-        "Status",
-        "Gateway",
-        "NeededName",
-        "OfferedNames",
+        report = as_json(await w.looker.report())
+    assert not {"Cause", "Severity", "Reason"} & {
+        key for probe in report["Probes"] for key in probe
     }
-    bare = Failure.at(DialStage.RPC, routes.RPC, "", ())
-    assert public_json(bare.describe(WarningRow())).keys() == failure
-    assert public_json(bare.describe(ProblemRow())).keys() == failure | {"Inbound"}
+    fields = "FoundBy", "Target", "IsDetail", "Severity", "Datacenter", "SeenFrom", "Fault"
+    assert [[row[key] for key in fields] for row in report["Findings"]] == [
+        ["call", "", False, "critical", "dc2", "dc1", "certificate/dc2"],
+        ["server", "s1", True, "critical", "dc2", "dc1", "certificate/dc2"],
+    ]

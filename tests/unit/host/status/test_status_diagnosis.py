@@ -24,8 +24,11 @@ from proconsul.domain.diagnosis.causes import (
 )
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
+from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
-from proconsul.federation.status.reports import DatacenterProbe, Probe, ProbeSummary
+from proconsul.federation.status.completion import of_health
+from proconsul.federation.status.probed_route import ProbedRoute, ProbeFinding
+from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
@@ -42,6 +45,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.util.validity import Validity
+from tests.support.probe_report_support import failure, summary
 
 Changes = dict[str, Any]
 
@@ -99,11 +103,14 @@ def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes
     }
 
 
+def links_with(*findings: ProbeFinding) -> ObservedLinks:
+    route = ProbedRoute(datacenter="dc1", findings=findings)
+    return ObservedLinks(ProbeSummary(**summary(route, here="dc2")))
+
+
 def broken_link(cause: Cause) -> Changes:
-    probe = DatacenterProbe(
-        datacenter="dc1", cause=cause.code, reason="it fails", remedy="repair it"
-    )
-    return {"links": ObservedLinks(ProbeSummary("t1", "dc1", (probe,)))}
+    row = failure("dc1", cause.code, reason="it fails").with_steps(investigate("repair it"))
+    return {"links": links_with(row)}
 
 
 def advised_causes(changes: Changes) -> list[Cause]:
@@ -190,11 +197,9 @@ def test_every_cause_that_cuts_a_link_explains_a_missing_upstream() -> None:
 
 
 def test_a_broken_link_shows_its_fault_and_not_an_unrelated_warning() -> None:
-    copy = Probe.of_health(health.MACHINE_COPY.found())
-    probe = DatacenterProbe(
-        datacenter="dc1", cause=routes.NO_LEADER.code, reason="no leader", warnings=(copy,)
-    )
-    rows = diagnose(replace(HEALTHY, links=ObservedLinks(ProbeSummary("t1", "dc1", (probe,)))))
+    copy = of_health(health.MACHINE_COPY.found(), "dc1", "dc1")
+    links = links_with(copy, failure("dc1", routes.NO_LEADER.code, reason="no leader"))
+    rows = diagnose(replace(HEALTHY, links=links))
     assert [row.state for row in rows if row.subject == "Link to dc1"] == ["no leader"]
 
 

@@ -22,7 +22,6 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
-from proconsul.federation.status.status_report import FederationStatus, public_json
 from proconsul.interfaces import http
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.dispatch import build_routes
@@ -147,7 +146,6 @@ def test_the_json_of_every_struct_in_a_response_conforms_to_its_component(number
         name: json_view(value) if isinstance(value, GoStruct) else value
         for name, value in values.items()
     }
-    views["FederationStatus"] = public_json(sample(FederationStatus, number))
     schema = {"properties": {name: builder.schema(struct) for name, struct in structs.items()}}
     assert not (found := violations(schema, json.loads(to_json(views)))), "\n".join(found)
     assert violations(schema, {"Node": {"Colour": "blue"}})

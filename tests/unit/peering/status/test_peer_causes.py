@@ -15,7 +15,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import types as p
-from proconsul.federation.status.status_report import FederationStatus, public_json
+from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host.status.links import peer_row
 from proconsul.migration.findings import Findings
 from proconsul.migration.peerings import check_peerings
@@ -26,6 +26,7 @@ from proconsul.peering.tracker import PeerError, StreamFault, note_outcome
 from proconsul.rpc import methods
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.peer_status_support import DOMAIN, PEER_ROOT, Peered
+from tests.support.probe_report_support import summary
 from tests.support.why_support import CLUSTER, NOW, certificate, to_api
 
 AS_DIALER = (
@@ -37,9 +38,7 @@ AS_ACCEPTOR = (
     " acme, run `proconsul peering establish -name <its name for us> -peering-token <token>`"
 )
 ASK = "on a server of the peer acme, run `proconsul federation status`"
-HEALTHY = FederationStatus(
-    "s1", "dc1", datacenters=(), datacenter="dc1", leader=True, healthy=True, route=""
-)
+HEALTHY = FederationStatus(**summary(), datacenter="dc1", leader=True, healthy=True, route="")
 
 
 @pytest.mark.parametrize(
@@ -296,7 +295,7 @@ def test_the_status_of_a_machine_has_a_remedy_for_faults_but_not_for_warnings() 
 
 
 def test_a_status_without_peers_does_not_mention_them() -> None:
-    assert "Peering" not in public_json(HEALTHY.with_peering(PeeringReport()))
+    assert HEALTHY.with_peering(PeeringReport()) == HEALTHY
 
 
 def test_the_status_and_migrate_check_name_the_setting_for_a_peer_on_our_machine() -> None:

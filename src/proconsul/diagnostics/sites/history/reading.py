@@ -17,7 +17,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Severity
-from proconsul.domain.diagnosis.site_report import MAY_NAME_SERVICES
+from proconsul.domain.diagnosis.site_report import may_name_services
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import parse_moment, rfc3339
@@ -148,7 +148,8 @@ def _may_read(authorizer: Authorizer, of_site: Authorizer | None, episode: h.Epi
 
 
 def _without_listed_services(episode: h.Episode) -> h.Episode:
-    if episode.kind != "peer" or episode.cause not in MAY_NAME_SERVICES:
+    is_finding = episode.cause != h.TRUST_BUNDLE
+    if not (episode.kind == "peer" and is_finding and may_name_services(episode.cause)):
         return episode
     reason = (
         f"it concerns the peer {episode.name}, and only a token that reads all services sees more"

@@ -25,6 +25,8 @@ EXPIRES = Cause(
     Severity.WARNING,
     "A certificate that a server uses expires soon, or has expired.",
     investigate("take the remedy for its kind, which the report names"),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 FILE_EXPIRES = Cause(
     "certificate-file-expires",
@@ -67,6 +69,8 @@ BRANCH_ROOT_EXPIRES = Cause(
     Severity.WARNING,
     "A branch's own root for the mesh expires soon. A rotation in the primary does not replace it.",
     run(DATACENTER, *ROTATE_ROOT),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 INTERMEDIATE_EXPIRES = Cause(
     "mesh-intermediate-expires",

@@ -67,6 +67,7 @@ BRANCH_OBSTACLE = Cause(
     "The federation has branches, but an agent or a setting does not confine them: Consul, an older"
     " proconsul, or a server without ACLs, the managed CA or mesh gateways.",
     investigate("upgrade or stop the agent that the reason names, or restore the setting"),
+    branch_may_report=True,
 )
 LEAF_INVALID = Cause(
     "leaf-invalid",
@@ -76,6 +77,7 @@ LEAF_INVALID = Cause(
     wait("they are renewed automatically")
     + provided(NO_HELP, investigate("read the log of {node}")),
     follows_from=(AUTHORITY_INVALID,),
+    branch_may_report=True,
 )
 MACHINE_COPY = Cause(
     "machine-copy",
@@ -83,6 +85,7 @@ MACHINE_COPY = Cause(
     Severity.WARNING,
     "A copy of a running machine has started, and was fenced.",
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
+    branch_may_report=True,
 )
 MACHINE_NAMESAKE = Cause(
     "machine-namesake",
@@ -103,6 +106,7 @@ MACHINE_SILENT = Cause(
     ),
     follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
     same_node=True,
+    branch_may_report=True,
 )
 MACHINE_LEFT = Cause(
     "machine-left",
@@ -110,6 +114,7 @@ MACHINE_LEFT = Cause(
     Severity.WARNING,
     "A listed machine has left gracefully. Leaving revokes nothing, so it may return.",
     provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
+    branch_may_report=True,
 )
 MACHINE_LOCKED_OUT = Cause(
     "machine-locked-out",
@@ -118,6 +123,7 @@ MACHINE_LOCKED_OUT = Cause(
     "A machine is alive in gossip, but TLS or RPC with it fails, or its servers do not list it.",
     wait("certificates are renewed automatically") + _ENROL,
     follows_from=(*routes.CUTS, AUTHORITY_INVALID),
+    branch_may_report=True,
 )
 MACHINE_TOKEN = Cause(
     "machine-token",
@@ -127,6 +133,7 @@ MACHINE_TOKEN = Cause(
     wait("a listed machine regains its tokens automatically") + _ENROL,
     follows_from=(routes.GATEWAY_TOKEN,),
     same_node=True,
+    branch_may_report=True,
 )
 PROXY_TOKEN = Cause(
     "proxy-token",
@@ -135,6 +142,7 @@ PROXY_TOKEN = Cause(
     "A proxy's token was deleted, perhaps by a restore, so its Envoy keeps the last"
     " intentions that it received.",
     (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
+    branch_may_report=True,
 )
 MACHINE_GATEWAY = Cause(
     "machine-gateway",
@@ -143,6 +151,7 @@ MACHINE_GATEWAY = Cause(
     "A machine with the role `gateway` has no healthy gateway.",
     (Step(Action.RESTART_GATEWAY, DATACENTER, (NODE,)), *_ENROL),
     follows_from=(*_DEAD_GATEWAY, routes.NO_GATEWAY, routes.SERVERS_NOT_EXPOSED),
+    branch_may_report=True,
 )
 GATEWAY_UNHEALTHY = Cause(
     "gateway-unhealthy",
@@ -205,6 +214,7 @@ UNCHECKED = Cause(
     "A server or the leader did not report on its health.",
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
+    branch_may_report=True,
 )
 SITE_UNREPORTED = Cause(
     "site-unreported",

@@ -183,6 +183,7 @@ SERVICE_NOT_RESTORED = Cause(
     "A machine lacks a service that was added to its predecessor.",
     _run("proconsul", "services", "restore")
     + provided("a service is no longer needed", _run("proconsul", "services", "remove", "ID")),
+    branch_may_report=True,
 )
 CHECK_FAILS = Cause(
     "local-check-fails",

@@ -25,6 +25,8 @@ NODE_MAINTENANCE = Cause(
     Severity.WARNING,
     "A node is in maintenance, so none of its instances gets calls.",
     remedy=_end_with("maint", "-disable"),
+    is_planned=True,
+    branch_may_report=True,
 )
 SERVICE_MAINTENANCE = Cause(
     "service-maintenance",
@@ -32,6 +34,8 @@ SERVICE_MAINTENANCE = Cause(
     Severity.WARNING,
     "An instance without a proxy is in maintenance.",
     remedy=_end_with("maint", "-disable", "-service", "{instance}"),
+    is_planned=True,
+    branch_may_report=True,
 )
 DRAINED = Cause(
     "drained",
@@ -39,6 +43,8 @@ DRAINED = Cause(
     Severity.WARNING,
     "An instance with a sidecar, or a gateway, is drained or in maintenance.",
     remedy=_end_with("services", "undrain", "{instance}"),
+    is_planned=True,
+    branch_may_report=True,
 )
 STOPPING = Cause(
     "stopping",
@@ -47,5 +53,6 @@ STOPPING = Cause(
     "A service manager has drained a proxy in order to stop or restart it.",
     remedy=wait("such a drain expires")
     + provided(NO_HELP, investigate("start the proxy of {instance} on {node}")),
+    is_planned=True,
+    branch_may_report=True,
 )
-PLANNED = (NODE_MAINTENANCE, SERVICE_MAINTENANCE, DRAINED, STOPPING)

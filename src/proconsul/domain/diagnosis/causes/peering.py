@@ -49,6 +49,7 @@ UNCHECKED = Cause(
     run(DATACENTER, "peering", "read", "-name", PEER),
     follows_from=(routes.NO_LEADER,),
     reported_as="not-checked",
+    may_name_services=False,
 )
 CONNECTING = Cause(
     "connecting",
@@ -56,6 +57,7 @@ CONNECTING = Cause(
     Severity.UNKNOWN,
     "A new leader has not dialed yet.",
     wait("the leader is dialing"),
+    may_name_services=False,
 )
 DELETING = Cause(
     "deleting",
@@ -63,6 +65,7 @@ DELETING = Cause(
     Severity.WARNING,
     "We have deleted the peering, and its imports are being removed.",
     wait("the leader is removing the imported data"),
+    may_name_services=False,
 )
 TERMINATED = Cause(
     "terminated",
@@ -70,6 +73,7 @@ TERMINATED = Cause(
     Severity.CRITICAL,
     "The peer has deleted the peering.",
     _PEER_ANEW,
+    may_name_services=False,
 )
 UNKNOWN_STATE = Cause(
     "unknown-state",
@@ -77,6 +81,7 @@ UNKNOWN_STATE = Cause(
     Severity.CRITICAL,
     "A later version has stored a state that we do not know, so the peer has no access.",
     _PEER_ANEW,
+    may_name_services=False,
 )
 TOKEN_UNUSED = Cause(
     "token-unused",
@@ -84,6 +89,7 @@ TOKEN_UNUSED = Cause(
     Severity.CRITICAL,
     "We have generated a token, but the peer has not used it, or cannot connect.",
     remedies.at_peer(PEER, remedies.establish("", OUR_NAME)),
+    may_name_services=False,
 )
 TOKEN_REFUSED = Cause(
     "token-refused",
@@ -91,6 +97,7 @@ TOKEN_REFUSED = Cause(
     Severity.CRITICAL,
     "A token was presented that is used, or that a newer one has revoked.",
     _NEW_TOKEN,
+    may_name_services=False,
 )
 NOT_ESTABLISHED = Cause(
     "not-established",
@@ -98,6 +105,7 @@ NOT_ESTABLISHED = Cause(
     Severity.CRITICAL,
     "We are the dialer, but have no secret.",
     _NEW_TOKEN,
+    may_name_services=False,
 )
 SECRET_REFUSED = Cause(
     "secret-refused",
@@ -105,6 +113,7 @@ SECRET_REFUSED = Cause(
     Severity.CRITICAL,
     "The sides have different secrets, as after a restore into new servers.",
     _NEW_TOKEN,
+    may_name_services=False,
 )
 UNKNOWN_AT_PEER = Cause(
     "unknown-at-peer",
@@ -112,6 +121,7 @@ UNKNOWN_AT_PEER = Cause(
     Severity.CRITICAL,
     "The acceptor has lost the peering in a restore, or has deleted it during an outage.",
     _NEW_TOKEN + provided("it was deleted on purpose", remedies.delete(DATACENTER, PEER)),
+    may_name_services=False,
 )
 UNTRUSTED = Cause(
     "peer-untrusted",
@@ -120,6 +130,7 @@ UNTRUSTED = Cause(
     "The acceptor's certificate has failed to verify with our copy of its roots five times in"
     " a row.",
     _NEW_TOKEN,
+    may_name_services=False,
 )
 NO_STREAM_GATEWAY = Cause(
     "no-gateway-for-stream",
@@ -128,6 +139,7 @@ NO_STREAM_GATEWAY = Cause(
     "`PeerThroughMeshGateways` is set, but we have no healthy mesh gateway.",
     _START_GATEWAY,
     follows_from=_DEAD_GATEWAY,
+    may_name_services=False,
 )
 NO_ADDRESS = Cause(
     "no-address",
@@ -135,6 +147,7 @@ NO_ADDRESS = Cause(
     Severity.CRITICAL,
     "We are the acceptor, but none of our servers has a port for peers.",
     investigate("set `ports.grpc_tls` on the servers of {datacenter}"),
+    may_name_services=False,
 )
 UNREACHABLE = Cause(
     "peer-unreachable",
@@ -142,6 +155,7 @@ UNREACHABLE = Cause(
     Severity.CRITICAL,
     "No TLS handshake succeeds, because of a firewall, a gateway without a route, or a dead peer.",
     investigate("open the firewall towards the peer") + _ASK_PEER,
+    may_name_services=False,
 )
 NOT_DIALED = Cause(
     "not-dialed",
@@ -149,6 +163,7 @@ NOT_DIALED = Cause(
     Severity.CRITICAL,
     "We are the acceptor, and the dialer does not connect.",
     remedies.ask_peer(PEER),
+    may_name_services=False,
 )
 NO_PEER_LEADER = Cause(
     "no-peer-leader",
@@ -156,6 +171,7 @@ NO_PEER_LEADER = Cause(
     Severity.CRITICAL,
     "The peer's servers have no leader.",
     remedies.ask_peer(PEER),
+    may_name_services=False,
 )
 STREAM_BROKEN = Cause(
     "stream-broken",
@@ -163,6 +179,7 @@ STREAM_BROKEN = Cause(
     Severity.CRITICAL,
     "The stream was closed, has timed out, or has carried an invalid message.",
     wait("the dialer connects again") + _ASK_PEER,
+    may_name_services=False,
 )
 
 OUTAGES = declared_in(globals())
@@ -183,6 +200,7 @@ BUNDLE_MISSING = Cause(
     "The stream is up, but no trust bundle was stored.",
     wait("it is sent when the stream begins") + _ASK_PEER,
     follows_from=(IMPORT_REFUSED,),
+    may_name_services=False,
 )
 BUNDLE_EXPIRED = Cause(
     "bundle-expired",
@@ -191,6 +209,7 @@ BUNDLE_EXPIRED = Cause(
     "No root of the peer is valid.",
     remedies.at_peer(PEER, investigate("the peer has to rotate the root of its mesh")),
     follows_from=OUTAGES,
+    may_name_services=False,
 )
 BUNDLE_REFUSED = Cause(
     "bundle-refused",
@@ -199,6 +218,7 @@ BUNDLE_REFUSED = Cause(
     "The bundle is malformed or claims our trust domain, so proxies ignore it.",
     investigate("the peer needs a mesh CA of its own, and not a copy of another cluster's")
     + provided("it cannot have one", remedies.delete(DATACENTER, PEER)),
+    may_name_services=False,
 )
 ROOTS_NOT_SENT = Cause(
     "roots-not-sent",
@@ -207,6 +227,7 @@ ROOTS_NOT_SENT = Cause(
     "Our CA got a new root while the stream was down.",
     RESTORE_STREAM,
     follows_from=OUTAGES,
+    may_name_services=False,
 )
 NO_GATEWAY = Cause(
     "no-gateway-for-exports",
@@ -261,6 +282,7 @@ ADDRESS_REFUSED = Cause(
     "Our gateways do not forward to the peer's IP address, because something of ours is"
     " registered there.",
     _SHARE_ADDRESS,
+    may_name_services=False,
 )
 ADDRESS_SHARED = Cause(
     "address-shared",
@@ -268,6 +290,7 @@ ADDRESS_SHARED = Cause(
     Severity.WARNING,
     "Our gateways would refuse the peer's IP address, but nothing has the gateway mode `local` yet.",
     _SHARE_ADDRESS,
+    may_name_services=False,
 )
 ONLY_DISCOVERY = Cause(
     "no-mesh-endpoints",
@@ -275,6 +298,7 @@ ONLY_DISCOVERY = Cause(
     Severity.WARNING,
     "No imported service can be called through the mesh.",
     provided("they are to be called through the mesh", remedies.ask_peer(PEER)),
+    may_name_services=False,
 )
 NOT_EXPORTED = Cause(
     "not-exported",
@@ -299,6 +323,7 @@ UNKNOWN_PEER = Cause(
     + provided(
         "the peering is yet to be made", remedies.new_token(DATACENTER, PEER, is_dialer=False)
     ),
+    may_name_services=False,
 )
 SAME_IDENTITY = Cause(
     "same-identity",
@@ -309,4 +334,5 @@ SAME_IDENTITY = Cause(
     investigate("find out which of the two has the keys of that CA")
     + provided("{peer} is the copy", remedies.delete(DATACENTER, PEER))
     + provided("{other} is the copy", remedies.delete(DATACENTER, "{other}")),
+    may_name_services=False,
 )

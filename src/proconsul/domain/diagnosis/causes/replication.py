@@ -29,6 +29,7 @@ FAILS = Cause(
         "check that the primary is reachable and has a leader, and read the log of this leader"
     ),
     follows_from=(*routes.CUTS, routes.ACL, storage.STALLED),
+    branch_may_report=True,
 )
 FOREIGN_PRIMARY = Cause(
     "foreign-primary",
@@ -95,6 +96,7 @@ KEYS_CONFLICT = Cause(
         " copied, delete only the keys outside that part. OverwriteLocalKeys in the"
         " shared-keys entry would replace such keys in all datacenters"
     ),
+    branch_may_report=True,
 )
 KEYS_DIVERGED = Cause(
     "keys-diverged",
@@ -107,6 +109,7 @@ KEYS_DIVERGED = Cause(
         " delete the shared-keys entry, and write it again with OverwriteLocalKeys. It must then"
         " include {datacenter}"
     ),
+    branch_may_report=True,
 )
 KEYS_SUSPENDED = Cause(
     "keys-suspended",

@@ -26,6 +26,8 @@ PENDING = Cause(
     "The datacenter has been asked, and has not answered yet.",
     (),
 )
+USE_SAME_VERSION = investigate("run the same version of proconsul there and on this agent")
+
 DENIED = Cause(
     "missing-rights",
     Component.ACL,

@@ -57,6 +57,7 @@ CLOCK_SKEW = RouteCause(
     (Step(Action.SET_CLOCK, DATACENTER, (NODE,)),),
     side=Side.BOTH,
     part="clock",
+    branch_may_report=True,
 )
 UNKNOWN_DATACENTER = RouteCause(
     "unknown-datacenter",
@@ -74,6 +75,7 @@ SERVER_UNREACHABLE = RouteCause(
     + provided("it is running", investigate("check that its RPC port is open")),
     reach=ProbeReach.SERVER,
     part="server",
+    branch_may_report=True,
 )
 SERVER_DOWN = RouteCause(
     "server-down",
@@ -105,6 +107,8 @@ NO_LEADER = RouteCause(
     + provided("another one has a leader", investigate("ask that one")),
     follows_from=(storage.SERVER_AWAITED, SERVER_UNREACHABLE, SERVER_DOWN),
     reach=ProbeReach.RESPONSE,
+    branch_may_report=True,
+    title="{} has no leader",
 )
 NO_GATEWAY = RouteCause(
     "no-gateway",
@@ -227,6 +231,8 @@ BRANCH_ROOT_EXPIRED = RouteCause(
     certificates.BRANCH_ROOT_EXPIRES.remedy
     + provided("that date has not passed", (Step(Action.SET_CLOCK, DATACENTER),)),
     part="certificate",
+    is_upkeep=True,
+    branch_may_report=True,
 )
 NO_TUNNEL = RouteCause(
     "no-tunnel",
@@ -251,6 +257,7 @@ SITE_SILENT = RouteCause(
         " then reconnects by itself"
     ),
     follows_from=(enrolment.REFUSED,),
+    title="{} is silent",
 )
 TUNNELS_UNSUPPORTED = RouteCause(
     "tunnels-unsupported",
@@ -364,6 +371,7 @@ DETOUR = RouteCause(
     "Calls go through a relay, because their preferred route is broken.",
     _REPAIR_HOP,
     part="link",
+    branch_may_report=True,
 )
 ACL = RouteCause(
     "acl",

@@ -25,6 +25,8 @@ FAIL = Cause(
         " `snapshot_agent.snapshot.local_scratch_path` (by default /tmp) are writable and"
         " have free space"
     ),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 OVERDUE = Cause(
     "snapshots-overdue",
@@ -33,6 +35,8 @@ OVERDUE = Cause(
     "The last good snapshot is older than two intervals.",
     investigate("check that a server with `snapshot_agent` leads, and that the storage responds"),
     follows_from=(routes.NO_LEADER,),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 UNSCHEDULED = Cause(
     "snapshots-unscheduled",
@@ -50,6 +54,7 @@ UNENCRYPTED = Cause(
         "create a key with `age-keygen` on another machine, add its public key to"
         " `snapshot_agent.snapshot.encrypt_to` on every server, and reload them"
     ),
+    is_tolerated=True,
 )
 ARCHIVE_SLOW = Cause(
     "snapshot-archive-slow",

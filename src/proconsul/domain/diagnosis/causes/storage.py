@@ -30,6 +30,8 @@ DISK_LOW = Cause(
     "A server's data directory has little free space, which is critical once the reserve is"
     " used up.",
     (Step(Action.FREE_DISK, DATACENTER, (NODE,)),),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 STALLED = Cause(
     "server-stalled",
@@ -40,6 +42,7 @@ STALLED = Cause(
     + provided(NO_HELP, restart_agent(DATACENTER, [NODE])),
     follows_from=(DISK_LOW,),
     same_node=True,
+    branch_may_report=True,
 )
 STATE_DIFFERS = Cause(
     "state-differs",
@@ -48,6 +51,7 @@ STATE_DIFFERS = Cause(
     "The states of two servers differ, or a server's data were damaged and nobody has"
     " acknowledged it.",
     investigate(f"follow {incidents.RUNBOOK}"),
+    branch_may_report=True,
 )
 SERVER_AWAITED = Cause(
     "server-awaited",
@@ -55,6 +59,7 @@ SERVER_AWAITED = Cause(
     Severity.CRITICAL,
     "A server has lost its state, and the latest writes may be only on one that does not respond.",
     investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
+    branch_may_report=True,
 )
 OTHER_CLUSTER = Cause(
     "other-cluster",
@@ -64,6 +69,7 @@ OTHER_CLUSTER = Cause(
     investigate(
         "stop the server whose cluster is not this datacenter's, and correct its retry_join"
     ),
+    branch_may_report=True,
 )
 OTHER_GENERATION = Cause(
     "other-generation",
@@ -71,6 +77,7 @@ OTHER_GENERATION = Cause(
     Severity.CRITICAL,
     "A server has missed a recovery of its datacenter.",
     wait("the earlier generation sets its data aside once the later one has a leader"),
+    branch_may_report=True,
 )
 DATA_SET_ASIDE = Cause(
     "data-set-aside",
@@ -78,4 +85,5 @@ DATA_SET_ASIDE = Cause(
     Severity.NOTE,
     "A server keeps the data of another history, which may have writes that its datacenter lacks.",
     investigate("review and delete it, as docs/how-to/runbooks/damaged-data.md describes"),
+    branch_may_report=True,
 )

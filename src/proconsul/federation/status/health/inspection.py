@@ -9,13 +9,11 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from proconsul.cluster.server_members import servers_of
 from proconsul.domain.diagnosis.causes import health, storage
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.diagnosis.replication_errors import diagnose_replication
+from proconsul.domain.diagnosis.replication_errors import out_of_sync
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.states import addresses, usable
@@ -28,8 +26,7 @@ from proconsul.federation.status.health.configuration import single_gateway, unk
 from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
-from proconsul.federation.status.reports import Beliefs, Inspection, Probe, TrustedKeys
-from proconsul.federation.status.summary import out_of_sync
+from proconsul.federation.status.reports import Beliefs, Inspection, TrustedKeys, health_row
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.edge.inspection.endpoints import edge_warnings
 from proconsul.pki.certificates import facts_of
@@ -104,9 +101,9 @@ class Inspector:
         return Inspection(
             beliefs=self.beliefs(),
             is_leader=is_leader,
-            findings=tuple(Probe.of_health(row) for row in found if row.severity.is_fault),
+            findings=tuple(health_row(row) for row in found if row.severity.is_fault),
             has_peers=has_peers,
-            warnings=tuple(Probe.of_health(row) for row in found if not row.severity.is_fault),
+            warnings=tuple(health_row(row) for row in found if not row.severity.is_fault),
             lineage=own.lineage if own.last_index else None,
             left_behind=self._left_behind(own) if is_leader else (),
         )
@@ -239,10 +236,4 @@ class Inspector:
             return []
         name = self._context.datacenter
         found = await problems(self._context, self._replicators())
-        return [
-            replace(
-                diagnose_replication(reason, name),
-                reason=out_of_sync(kinds, name, reason),
-            )
-            for reason, kinds in by_reason(found).items()
-        ]
+        return [out_of_sync(kinds, name, reason) for reason, kinds in by_reason(found).items()]

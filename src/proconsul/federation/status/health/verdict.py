@@ -5,32 +5,34 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 import msgspec
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode, prepared
 from proconsul.domain.diagnosis.causes import health, replication, routes
-from proconsul.domain.diagnosis.findings import Cause, Component
+from proconsul.domain.diagnosis.findings import Cause, Component, Finding
+from proconsul.domain.diagnosis.site_report import concerned_site
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.remedies import (
     GONE,
     Action,
+    Remedy,
     Step,
     before_return,
     provided,
     run,
 )
 from proconsul.domain.federation.states import InspectRequest, ServerReport
+from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.health.agreement import (
     branch_differences,
     dials_old_address,
     differences,
 )
 from proconsul.federation.status.probe import FederationProber
-from proconsul.federation.status.reports import Beliefs, Inspection, Probe
-from proconsul.federation.status.status_report import DatacenterRow, ProblemRow, WarningRow
+from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
+from proconsul.federation.status.reports import Beliefs, Inspection
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.locator import Gateway
 from proconsul.rpc import methods
@@ -38,8 +40,6 @@ from proconsul.rpc.dialer import Destination
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
-
-ProbeT = TypeVar("ProbeT", bound=Probe)
 
 
 async def inspect_all(
@@ -84,126 +84,127 @@ async def inspect_all(
 
 
 def with_findings(
-    row: DatacenterRow,
+    route: ProbedRoute,
     ours: Beliefs,
     results: Sequence[Inspection | Refusal],
     *,
     expects_leader: bool,
     are_we_cut_off: bool,
-) -> DatacenterRow:
+) -> ProbedRoute:
     """`expects_leader` is True if all servers of the datacenter can be inspected.
 
     `are_we_cut_off` is True if our own gateways fail. Its silence is then no reason to remove a datacenter.
     """
     inspections = [result for result in results if isinstance(result, Inspection)]
     errors = [result.reason for result in results if isinstance(result, Refusal)]
+    name = route.datacenter
     if expects_leader and not (
-        errors or row.problems or any(found.is_leader for found in inspections)
+        errors or route.problems or any(found.is_leader for found in inspections)
     ):
-        errors.append(f"the leader of {row.datacenter} was not reached, so its health is unknown")
-    findings = [*_findings(row, ours, inspections), *_refused_servers(row)]
-    if row.reachable:
-        findings += (
-            Probe.of_health(health.UNCHECKED.found(error, datacenter=row.datacenter))
-            for error in errors
-        )
-    elif not (inspections or row.local or row.primary or row.alive_servers or are_we_cut_off):
-        steps = row.steps + provided(GONE, run("", "federation", "remove", row.datacenter))
-        row = row.with_steps(steps)
-    moved = next((found for found in findings if found.cause == health.GATEWAYS_DIFFER.code), None)
+        errors.append(f"the leader of {name} was not reached, so its health is unknown")
+    own = [*_differences(route, ours, inspections), *_refused_servers(route)]
+    if route.reachable:
+        own += (health.UNCHECKED.found(error, datacenter=name) for error in errors)
+    elif not (inspections or route.local or route.primary or route.alive_servers or are_we_cut_off):
+        removal = provided(GONE, run("", "federation", "remove", name))
+        route = _with_remedy(route, lambda steps: steps + removal)
+    findings = [*route.findings, *_reported(route, inspections)]
+    findings += (of_health(finding, name, ours.datacenter) for finding in own)
+    moved = next((finding for finding in own if finding.cause is health.GATEWAYS_DIFFER), None)
     if moved and any(dials_old_address(found.beliefs, ours) for found in inspections):
-        row = replace(row, problems=tuple(_explained(problem, moved) for problem in row.problems))
+        findings = [_explained(row, moved) for row in findings]
     has_peers = any(found.has_peers for found in inspections)
-    distinct = {warning.reason: warning for found in inspections for warning in found.warnings}
-    warnings = *row.warnings, *(WarningRow(**asdict(warning)) for warning in distinct.values())
-    row = replace(row, findings=tuple(findings), warnings=warnings, has_peers=has_peers)
-    return _with_standing(row, inspections)
+    route = replace(route, findings=tuple(dict.fromkeys(findings)), has_peers=has_peers)
+    return _with_standing(route, inspections)
 
 
-def with_warnings_at_their_sites(rows: Sequence[DatacenterRow]) -> list[DatacenterRow]:
-    """Moves each of the primary's warnings about another datacenter to the row of that datacenter.
+def with_findings_at_their_sites(probed: Sequence[ProbedRoute]) -> list[ProbedRoute]:
+    """Moves each finding to the route of the datacenter that it concerns."""
+    names = {route.datacenter for route in probed}
+    primary = next((route.datacenter for route in probed if route.primary), "")
+    placed = {
+        route.datacenter: [row for row in route.findings if row.datacenter == route.datacenter]
+        for route in probed
+    }
+    for route in probed:
+        for row in route.findings:
+            if row.datacenter != route.datacenter:
+                site = concerned_site(row.datacenter, route.datacenter, primary, names)
+                placed[site].append(replace(row, datacenter=site))
+    return [replace(route, findings=tuple(placed[route.datacenter])) for route in probed]
 
-    Only the primary may report about others. It alone knows whose shared keys lag, or whose new machine it
-    refuses. The warning of any other site stays in that site's row, whichever datacenter it names.
-    """
-    others = {row.datacenter for row in rows if not row.primary}
-    moved: dict[str, list[WarningRow]] = {name: [] for name in others}
-    kept: list[WarningRow] = []
-    for warning in (warning for row in rows if row.primary for warning in row.warnings):
-        moved.get(warning.datacenter, kept).append(warning)
-    return [
-        replace(row, warnings=(*kept,) if row.primary else (*row.warnings, *moved[row.datacenter]))
-        for row in rows
-    ]
+
+def _with_remedy(route: ProbedRoute, change: Callable[[Remedy], Remedy]) -> ProbedRoute:
+    """Changes the remedy for an unreachable datacenter."""
+    findings = (
+        row.with_steps(change(row.steps)) if row.found_by is FoundBy.CALL else row
+        for row in route.findings
+    )
+    return replace(route, findings=tuple(findings))
 
 
-def _with_standing(row: DatacenterRow, inspections: Sequence[Inspection]) -> DatacenterRow:
+def _with_standing(route: ProbedRoute, inspections: Sequence[Inspection]) -> ProbedRoute:
     """Adds the lineage, and corrects the remedies that were chosen without knowing the servers' disks."""
-    if (awaited := row.awaited) and row.cause == routes.NO_LEADER.code:
-        row = replace(row, steps=awaited.steps, remedy=awaited.remedy)
+    failure = route.failure
+    if (awaited := route.awaited) and failure and failure.cause == routes.NO_LEADER.code:
+        route = _with_remedy(route, lambda _: awaited.steps)
     best = max(inspections, key=lambda found: (found.is_leader, bool(found.lineage)), default=None)
     if best is None:
-        return row
-    return replace(
-        row,
-        lineage=best.lineage,
-        findings=tuple(_cautioned(found, best) for found in dict.fromkeys(row.findings)),
-        servers=tuple(_cautioned(server, best) for server in row.servers),
-    )
+        return route
+    cautioned = *route.health_faults, *route.found_by(FoundBy.SERVER)
+    findings = (_cautioned(row, best) if row in cautioned else row for row in route.findings)
+    return replace(route, lineage=best.lineage, findings=tuple(findings))
 
 
-def _cautioned(probe: ProbeT, leader: Inspection) -> ProbeT:
+def _cautioned(row: ProbeFinding, leader: Inspection) -> ProbeFinding:
     steps: list[Step] = []
-    for step in probe.steps:
+    for step in row.steps:
         if step.action == Action.RESTART_AGENT and step.datacenter == leader.beliefs.datacenter:
             for node in sorted(set(step.nodes).intersection(leader.left_behind)):
                 steps += provided(step.condition, before_return(step.datacenter, node))
         steps.append(step)
-    if len(steps) == len(probe.steps):
-        return probe
-    return probe.with_steps(tuple(steps))
+    return row.with_steps(tuple(steps))
 
 
-def _findings(
-    row: DatacenterRow, ours: Beliefs, inspections: Sequence[Inspection]
-) -> Iterator[Probe]:
+def _reported(route: ProbedRoute, inspections: Sequence[Inspection]) -> Iterator[ProbeFinding]:
+    """Yields what the servers have found themselves. `with_findings_at_their_sites` checks the places."""
+    name = route.datacenter
+    for inspection in sorted(inspections, key=lambda found: not found.is_leader):
+        for finding in inspection.found():
+            # The reporter adds our own replication.
+            if not (route.local and finding.cause is replication.FAILS):
+                yield of_health(finding, finding.datacenter or name, name)
+
+
+def _differences(
+    route: ProbedRoute, ours: Beliefs, inspections: Sequence[Inspection]
+) -> Iterator[Finding]:
     """Each kind of disagreement is shown for one server only, the leader if possible."""
     shown: set[Cause] = set()
     for inspection in sorted(inspections, key=lambda found: not found.is_leader):
-        for found in inspection.findings:
-            # The report's head has our own replication.
-            if not (row.local and found.cause == replication.FAILS.code):
-                yield found
-        if row.branch and not row.local:
+        if route.branch and not route.local:
             differing = branch_differences(
-                ours, replace(inspection.beliefs, datacenter=row.datacenter)
+                ours, replace(inspection.beliefs, datacenter=route.datacenter)
             )
         else:
             differing = differences(ours, inspection.beliefs)
         new = [found for found in differing if found.cause not in shown]
         shown.update(found.cause for found in new)
-        yield from map(Probe.of_health, new)
+        yield from new
 
 
-def _refused_servers(row: DatacenterRow) -> Iterator[Probe]:
+def _refused_servers(route: ProbedRoute) -> Iterator[Finding]:
     """A server with a bad certificate is a fault, although calls get around it."""
-    for server in row.servers if row.reachable and not row.problems else ():
-        if server.status == "alive" and server.fault.startswith(
-            (Component.CERTIFICATE, Component.CLOCK)
-        ):
-            reason = f"TLS with the server {server.node} fails: {server.reason}"
-            yield Probe.of_health(health.MACHINE_LOCKED_OUT.found(reason, remedy=server.steps))
+    for server in route.probes_of(FoundBy.SERVER) if route.reachable and not route.problems else ():
+        row = route.failure_of(server) if server.status == "alive" else None
+        if row and row.fault.startswith((Component.CERTIFICATE, Component.CLOCK)):
+            reason = f"TLS with the server {server.node} fails: {row.reason}"
+            yield health.MACHINE_LOCKED_OUT.found(reason, remedy=row.steps)
 
 
-def _explained(problem: ProblemRow, moved: Probe) -> ProblemRow:
+def _explained(row: ProbeFinding, moved: Finding) -> ProbeFinding:
     """An outdated address explains a failed route back, so that no firewall is suspected."""
-    if problem.cause != routes.UNREACHABLE_FROM_OUTSIDE.code:
-        return problem
-    return replace(
-        problem,
-        cause=moved.cause,
-        reason=moved.reason,
-        remedy=moved.remedy,
-        steps=moved.steps,
-        suspects=(),
-    )
+    if row.cause != routes.UNREACHABLE_FROM_OUTSIDE.code or not row.stops_calls:
+        return row
+    row = replace(row, cause=moved.cause.code, reason=moved.reason, suspects=())
+    return row.with_steps(moved.remedy)

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from msgspec import UNSET, DecodeError, json
-from msgspec.structs import replace
 
 from proconsul.domain.base import prepared
 from proconsul.domain.errors import DomainError, PermissionDeniedError
@@ -66,13 +65,12 @@ async def links(api: HttpApi, req: ApiRequest) -> Response:
         neighbours_only="neighbours" in req.params,
     )
     response = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
-    await load("proconsul.federation.status.summary")
+    await load("proconsul.federation.status.reports")
     from proconsul.federation.status.reports import ProbeReport
-    from proconsul.federation.status.summary import with_severities
 
     with _decoding():
         report = json.decode(response.document, type=prepared(ProbeReport))
-    return api.json(req, replace(report, status=with_severities(report.status)))
+    return api.json(req, report)
 
 
 async def branches(api: HttpApi, req: ApiRequest) -> Response:
@@ -90,11 +88,11 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
     """Diagnoses the cluster peerings of a datacenter."""
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
     response = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
-    await load("proconsul.peering.status.document")
-    from proconsul.peering.status.document import decode_peering
+    await load("proconsul.peering.status.report")
+    from proconsul.peering.status.report import PeeringReport
 
     with _decoding():
-        return api.json(req, decode_peering(response))
+        return api.json(req, PeeringReport.decoded(response))
 
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:

@@ -6,15 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import INTACT, StandingReport, Waiting
 from proconsul.federation.status.health.standing import faults
-from proconsul.federation.status.reports import Probe
 
 OURS = Lineage("ours", 7, "recovered")
 
 
-def findings(other: StandingReport, waiting: Waiting | None = None) -> list[Probe]:
+def findings(other: StandingReport, waiting: Waiting | None = None) -> list[Finding]:
     own = StandingReport(name="s1", lineage=OURS, last_index=9, waiting=waiting)
     return list(faults("dc1", own, SimpleNamespace(disk=INTACT, lineage=OURS, others=[other])))
 
