@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.client import SiteClient
 from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.causes import handshakes, routes
 from proconsul.domain.federation.gateway_banner import RELAY_PREFIX, Banner
@@ -121,8 +121,8 @@ class ManySites:
         servers = [WanServer("s1", name, ("10.0.0.1", 8300), "alive", True) for name in names]
         return await collector.gather(vantage, servers, soon(60))
 
-    def client(self, here: str = HUB) -> ProbeClient:
-        return ProbeClient(partial(self._rpc, here), "", here)
+    def client(self, here: str = HUB) -> SiteClient:
+        return SiteClient(partial(self._rpc, here), "", here)
 
     async def _inspect(self, to: Destination, *_: object) -> bytes:
         beliefs = reports.Beliefs(to.datacenter, "s1", HUB)

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.client import SiteClient
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.operator.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
@@ -83,7 +83,7 @@ class Servers:
         self.peers = PEERS
         self.free_bytes = 50 << 30
         self.calls = 0
-        self.client = ProbeClient(self.rpc, "secret", "dc1")
+        self.client = SiteClient(self.rpc, "secret", "dc1")
 
     async def rpc(self, method: Method, request: Any) -> Any:
         self.calls += 1

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.edge.collector import absence_of
 from proconsul.diagnostics.edge.probes import probe_dns, probe_listener
 from proconsul.diagnostics.edge.sites import fetch_summaries
@@ -24,7 +25,7 @@ from proconsul.diagnostics.explanation.report import (
     mixed,
     worst,
 )
-from proconsul.diagnostics.inventory.client import FAILURES, InventoryClient
+from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.catalog.types import API_GATEWAY, CheckServiceNode
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import edge as causes

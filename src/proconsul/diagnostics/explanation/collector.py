@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import FAILURES, PROBE_REPORT_TIMEOUT_S, SiteClient
 from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
 from proconsul.diagnostics.explanation.dial import dial_caveat, dial_of
 from proconsul.diagnostics.explanation.facts import Fact, Facts
@@ -17,14 +18,12 @@ from proconsul.diagnostics.explanation.handshake import shake_hands
 from proconsul.diagnostics.explanation.names import resolve_names
 from proconsul.diagnostics.explanation.observed import with_observed_calls
 from proconsul.diagnostics.explanation.report import Hop, Report, Verdict
-from proconsul.diagnostics.overview.client import PROBE_REPORT_TIMEOUT_S
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import compute
-from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")
 
@@ -93,15 +92,14 @@ async def collect(decide: Callable[[Facts], T], facts: Facts, token: str, rpc: R
         )
         timeout_s = PROBE_REPORT_TIMEOUT_S if is_probe else RESPONSE_TIMEOUT_S
         try:
-            async with asyncio.timeout(timeout_s):
-                if method is None:
-                    response = await shake_hands(request)
-                else:  # proxies accept stale responses, too, and work without a leader
-                    response = await rpc(method, replace(request, token=token, allow_stale=True))
+            if method is None:
+                response = await asyncio.wait_for(shake_hands(request), timeout_s)
+            else:
+                response = await SiteClient(rpc, token).call(method, request, timeout_s)
             fact = Fact(response, received_at=time.time())
         except TimeoutError:
             fact = Fact(error=f"no answer within {timeout_s:g} s")
-        except (ProconsulError, OSError, ValueError) as error:
+        except (*FAILURES, ValueError) as error:
             fact = Fact(error=str(error) or type(error).__name__)
         facts.known[key] = fact
 

@@ -1,4 +1,4 @@
-"""Asks the servers of all datacenters with the caller's token, and notes what could not be found out."""
+"""Collects one report from all datacenters through `SiteClient`, and notes what could not be found out."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import FAILURES, SiteClient, listing_cause
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.diagnosis.causes import requests, routes
-from proconsul.domain.diagnosis.findings import Cause, FindingRow
-from proconsul.domain.errors import AccessDeniedError, DisabledError, UnknownMethodError
+from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.errors import DisabledError
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
-from proconsul.rpc.caller import RpcCaller, with_options
+from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
-from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")
 
@@ -29,24 +29,13 @@ RESPONSE_TIMEOUT_S = 15.0
 """The time for a long response, from a datacenter that has answered the ping."""
 BRANCH_TIMEOUT_S = 8.0
 """The time for all responses of a branch. Prometheus gives a scrape 10 s."""
-FAILURES = (ProconsulError, OSError)
-
-
-def cause_of(error: Exception) -> Cause:
-    """Returns the cause of a failed request."""
-    if isinstance(error, AccessDeniedError):
-        return requests.LISTING_DENIED
-    if isinstance(error, UnknownMethodError):
-        return requests.LISTING_UNSUPPORTED
-    return requests.LISTING_FAILS
 
 
 class InventoryClient:
     """The requests for one report. They accept stale responses, so they work without leaders."""
 
     def __init__(self, rpc: RpcCaller, token: str) -> None:
-        self._rpc = rpc
-        self._token = token
+        self._client = SiteClient(rpc, token)
         self.gaps: list[FindingRow] = []
         self.leaderless: set[str] = set()
         """The datacenters that have answered a ping, but have no leader."""
@@ -68,13 +57,7 @@ class InventoryClient:
         timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> ResponseT:
         """Returns the response. Raises one of `FAILURES`."""
-        if hasattr(request, "token"):
-            request = with_options(request, token=self._token, allow_stale=True)
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await self._rpc(method, request)
-        except TimeoutError:
-            raise TimeoutError(f"no answer within {timeout_s:g} s") from None
+        return await self._client.call(method, request, timeout_s)
 
     async def ping(self, datacenter: str) -> None:
         """Raises one of `FAILURES` unless a server of the datacenter answers."""
@@ -184,5 +167,7 @@ class InventoryClient:
             self.branches = frozenset(gateways.branches or ())
 
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
-        finding = cause_of(error).found(f"{what}: {str(error) or 'timeout'}", datacenter=datacenter)
+        finding = listing_cause(error).found(
+            f"{what}: {str(error) or 'timeout'}", datacenter=datacenter
+        )
         self.gaps.append(FindingRow.of(finding))

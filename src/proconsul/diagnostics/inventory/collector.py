@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.inventory.branches import require_small
 from proconsul.diagnostics.inventory.client import (
-    FAILURES,
     PING_S,
     RESPONSE_TIMEOUT_S,
     InventoryClient,

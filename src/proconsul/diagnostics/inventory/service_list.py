@@ -12,12 +12,11 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from proconsul.diagnostics.client import FAILURES, listing_cause
 from proconsul.diagnostics.inventory.client import (
-    FAILURES,
     PING_S,
     RESPONSE_TIMEOUT_S,
     InventoryClient,
-    cause_of,
 )
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown, merge, summarise
 from proconsul.domain.acl.authorizer import Authorizer
@@ -180,7 +179,7 @@ class _List:
 
     async def _note_failure(self, name: str, error: Exception) -> int:
         """Marks the datacenter's services as unknown, or drops them after a refusal. Returns their number."""
-        cause = cause_of(error).code
+        cause = listing_cause(error).code
         rows = {}
         heard = self._heard.get(name)
         if cause == requests.LISTING_DENIED.code:

@@ -13,7 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.findings import Freshness
 from proconsul.diagnostics.overview.matrix import PENDING, Matrix, Observation, compose
 from proconsul.domain.diagnosis.causes import requests
@@ -47,7 +47,7 @@ class LiveMatrix:
 
     def __init__(
         self,
-        client: ProbeClient,
+        client: SiteClient,
         spawn: Spawn,
         wall: Callable[[], float] = time.time,
     ) -> None:

@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import SiteClient, SiteResponse
 from proconsul.diagnostics.overview.advice import advise
-from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult
 from proconsul.diagnostics.overview.findings import Freshness, State, worst
 from proconsul.diagnostics.overview.server_rows import (
     AutopilotRow,
@@ -35,7 +35,7 @@ from proconsul.util.clock import rfc3339
 class ServerOverviews:
     """The overviews for one token. `wall` returns Unix seconds."""
 
-    def __init__(self, client: ProbeClient, wall: Callable[[], float] = time.time) -> None:
+    def __init__(self, client: SiteClient, wall: Callable[[], float] = time.time) -> None:
         self._client = client
         self._wall = wall
         self._last: dict[str, tuple[float, Overview]] = {}
@@ -50,7 +50,7 @@ class ServerOverviews:
             details = (await self._client.details(datacenter, "")).value
             if details is None:
                 return self._last_known(datacenter, peers.problem)
-            peers = ProbeResult(details.peers[:SERVERS_MAX])
+            peers = SiteResponse(details.peers[:SERVERS_MAX])
             findings += details.findings
         overview, reported = await self._collect(datacenter, peers.value or [])
         rows = sorted(overview.servers, key=lambda row: not row.leader)
@@ -107,7 +107,7 @@ class ServerOverviews:
 
 
 def _server(
-    peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
+    peer: RaftServer, health: ServerHealth | None, reply: SiteResponse[ServerDetails]
 ) -> ServerRow:
     state = _state(health, reply.problem)
     problem = reply.problem

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from proconsul.diagnostics.overview.client import ProbeClient
+from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.diagnostics.overview.servers import ServerOverviews
 from proconsul.domain.error_decoder import wrap_error
@@ -58,5 +58,5 @@ class Viewers:
                     f"{TOKENS_MAX} tokens follow the federation", RetryElsewhereError(), DomainError
                 )
             del self._viewers[idle[0]]
-        client = ProbeClient(self._rpc, token, self._home)
+        client = SiteClient(self._rpc, token, self._home)
         return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.explanation.collector import collect, explain
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
@@ -14,7 +15,6 @@ from proconsul.diagnostics.explanation.names import resolve_name
 from proconsul.diagnostics.explanation.peers import imported_instances_hop
 from proconsul.diagnostics.explanation.relays import relay_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
-from proconsul.diagnostics.overview.client import ProbeClient
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix import not_known
 from proconsul.diagnostics.paths.ends import End
@@ -37,7 +37,7 @@ class PathTest:
         self,
         source: End,
         to: End,
-        client: ProbeClient,
+        client: SiteClient,
         facts: Callable[[MeshCall], Facts],
     ) -> None:
         self._source = source

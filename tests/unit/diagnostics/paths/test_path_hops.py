@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
-from proconsul.diagnostics.overview.client import ProbeClient
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.paths.ends import End
 from proconsul.diagnostics.paths.runner import PathTest
@@ -27,7 +27,7 @@ from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 async def follow(rpc: RpcCaller, source: str, to: str) -> Report:
     ends = (End.parse(source), End.parse(to))
-    client = ProbeClient(rpc, "secret", "dc1")
+    client = SiteClient(rpc, "secret", "dc1")
     test = PathTest(*ends, client, lambda call: Facts(call, AllowAll(), True, NOW))
     return await test.run()
 

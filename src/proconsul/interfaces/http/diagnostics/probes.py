@@ -98,8 +98,8 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """Tests one path, hop by hop."""
     await load("proconsul.diagnostics.paths.runner")
+    from proconsul.diagnostics.client import SiteClient
     from proconsul.diagnostics.explanation.facts import MeshCall
-    from proconsul.diagnostics.overview.client import ProbeClient
     from proconsul.diagnostics.paths.ends import End
     from proconsul.diagnostics.paths.runner import PathTest
 
@@ -109,7 +109,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
     except ValueError as error:
         raise refused(f"name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
-    client = ProbeClient(api.agent.rpc, token, api.config.datacenter)
+    client = SiteClient(api.agent.rpc, token, api.config.datacenter)
     facts = await facts_of(api, token, MeshCall(source.service, to.service, source.datacenter))
     test = PathTest(source, to, client, facts)
     return api.json(req, await test.run())

@@ -1,4 +1,8 @@
-"""Asks the servers of any datacenter with the caller's token. Errors and silence become problems."""
+"""The one client by which an agent's reports query the servers of any datacenter, with the caller's token.
+
+`call` raises, and the other methods return a response or a finding. It is not for the calls between servers,
+which carry no token and choose their connection.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ import msgspec
 from proconsul.domain import errors
 from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
@@ -21,7 +25,7 @@ from proconsul.federation.status.collector import SERVERS_MAX
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage
 from proconsul.federation.status.reports import ProbeReport, ServerDetails
 from proconsul.rpc import methods
-from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.caller import RpcCaller, with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
@@ -30,10 +34,12 @@ T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 3.0
 PROBE_REPORT_TIMEOUT_S = STATUS_S + 2
+FAILURES = (ProconsulError, OSError)
+"""What `call` raises. A timeout is an `OSError`."""
 
 
 @dataclass(frozen=True, slots=True)
-class ProbeResult(Generic[T]):
+class SiteResponse(Generic[T]):
     """A response, or the problem that came instead."""
 
     value: T | None = None
@@ -44,37 +50,51 @@ class ProbeResult(Generic[T]):
         return self.problem.cause if self.problem else ""
 
 
-class ProbeClient:
+class SiteClient:
     """The requests of one token. `home` is the datacenter of this agent."""
 
-    def __init__(self, rpc: RpcCaller, token: str, home: str) -> None:
+    def __init__(self, rpc: RpcCaller, token: str, home: str = "") -> None:
         self.rpc = rpc
         self.token = token
         self.home = home
 
-    async def datacenters(self) -> ProbeResult[list[str] | None]:
+    async def call(
+        self,
+        method: Method[RequestT, ResponseT],
+        request: RequestT,
+        timeout_s: float,
+        *,
+        stale: bool = True,
+    ) -> ResponseT:
+        """Returns the response, which is stale by default, as there may be no leader. Raises `FAILURES`."""
+        if hasattr(request, "token"):
+            request = with_options(request, token=self.token, allow_stale=stale)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self.rpc(method, request)
+        except TimeoutError:
+            raise TimeoutError(f"no answer within {timeout_s:g} s") from None
+
+    async def datacenters(self) -> SiteResponse[list[str] | None]:
         """Returns the datacenters that have a known server, and give reports to ours."""
-        return await self._call(
-            methods.CATALOG_LIST_DATACENTERS,
-            DatacentersRequest(for_reports=True),
-            self.home,
-            RESPONSE_TIMEOUT_S,
-        )
+        request = DatacentersRequest(for_reports=True)
+        return await self._ask(methods.CATALOG_LIST_DATACENTERS, request, self.home)
 
     async def read(
         self, method: Method[DCSpecificRequest, T], datacenter: str, *, stale: bool = True
-    ) -> ProbeResult[T]:
-        """Makes a call without arguments. It is stale by default, since there may be no leader."""
-        request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=stale)
-        return await self._call(method, request, datacenter, RESPONSE_TIMEOUT_S)
+    ) -> SiteResponse[T]:
+        """Makes a call without arguments."""
+        return await self._ask(
+            method, DCSpecificRequest(datacenter=datacenter), datacenter, stale=stale
+        )
 
-    async def peers(self, datacenter: str) -> ProbeResult[list[RaftServer]]:
+    async def peers(self, datacenter: str) -> SiteResponse[list[RaftServer]]:
         """Returns the members of Raft. Servers of Consul answer this, too."""
         reply = await self.read(methods.OPERATOR_RAFT_GET_CONFIGURATION, datacenter)
         return (
-            ProbeResult((reply.value.servers or [])[:SERVERS_MAX])
+            SiteResponse((reply.value.servers or [])[:SERVERS_MAX])
             if reply.value
-            else ProbeResult(problem=reply.problem)
+            else SiteResponse(problem=reply.problem)
         )
 
     async def probe_report(
@@ -83,7 +103,7 @@ class ProbeClient:
         node: str,
         coverage: Coverage = EVERYWHERE,
         timeout_s: float = PROBE_REPORT_TIMEOUT_S,
-    ) -> ProbeResult[ProbeReport]:
+    ) -> SiteResponse[ProbeReport]:
         """Returns the probes of one server, or of any if `node` is empty."""
         return await self._report(
             methods.INTERNAL_FEDERATION_SURVEY, datacenter, node, ProbeReport, timeout_s, coverage
@@ -92,28 +112,25 @@ class ProbeClient:
     async def best_probe_report(
         self,
         datacenter: str,
-        peers: ProbeResult[list[RaftServer]],
+        peers: SiteResponse[list[RaftServer]],
         coverage: Coverage = EVERYWHERE,
         timeout_s: float = PROBE_REPORT_TIMEOUT_S,
-    ) -> ProbeResult[ProbeReport]:
+    ) -> SiteResponse[ProbeReport]:
         """Prefers the leader, because only it replicates, and all agents then share its probes."""
         leader = leader_of(peers.value or [])
         reply = await self.probe_report(datacenter, leader, coverage, timeout_s)
         if leader and reply.problem and reply.cause != requests.DENIED.code:
             reply = await self.probe_report(datacenter, "", coverage, timeout_s)
-        return ProbeResult(problem=peers.problem) if reply.problem and peers.problem else reply
+        return SiteResponse(problem=peers.problem) if reply.problem and peers.problem else reply
 
-    async def details(self, datacenter: str, node: str) -> ProbeResult[ServerDetails]:
+    async def details(self, datacenter: str, node: str) -> SiteResponse[ServerDetails]:
         """Returns the details of one server, or of any if `node` is empty."""
         method = methods.INTERNAL_SERVER_DETAILS
         return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
 
-    async def last_known(self) -> ProbeResult[LastKnown]:
+    async def last_known(self) -> SiteResponse[LastKnown]:
         """Returns when a server of our datacenter last saw the others."""
-        request = LastKnownRequest(token=self.token)
-        return await self._call(
-            methods.FEDERATION_LAST_KNOWN, request, self.home, RESPONSE_TIMEOUT_S
-        )
+        return await self._ask(methods.FEDERATION_LAST_KNOWN, LastKnownRequest(), self.home)
 
     async def _report(
         self,
@@ -123,39 +140,51 @@ class ProbeClient:
         kind: type[T],
         timeout_s: float,
         coverage: Coverage = EVERYWHERE,
-    ) -> ProbeResult[T]:
+    ) -> SiteResponse[T]:
         request = ServerReportRequest(
             datacenter=datacenter,
             node=node,
-            token=self.token,
             towards=coverage.towards,
             neighbours_only=coverage.neighbours_only,
         )
         asked = f"{node} in {datacenter}" if node else datacenter
-        reply = await self._call(method, request, asked, timeout_s)
+        reply = await self._ask(method, request, asked, timeout_s)
         try:
             return (
-                ProbeResult(msgspec.json.decode(reply.value.document, type=prepared(kind)))
+                SiteResponse(msgspec.json.decode(reply.value.document, type=prepared(kind)))
                 if reply.value
-                else ProbeResult(problem=reply.problem)
+                else SiteResponse(problem=reply.problem)
             )
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
             finding = requests.CANNOT_PROBE.found(reason, remedy=requests.USE_SAME_VERSION)
-            return ProbeResult(problem=FindingRow.of(finding))
+            return SiteResponse(problem=FindingRow.of(finding))
 
-    async def _call(
-        self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
-    ) -> ProbeResult[ResponseT]:
+    async def _ask(
+        self,
+        method: Method[RequestT, ResponseT],
+        request: RequestT,
+        asked: str,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
+        *,
+        stale: bool = True,
+    ) -> SiteResponse[ResponseT]:
         try:
-            async with asyncio.timeout(timeout_s):
-                response = await self.rpc(method, request)
-                return ProbeResult(response)
-        except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
+            return SiteResponse(await self.call(method, request, timeout_s, stale=stale))
+        except FAILURES as error:
             datacenter = getattr(request, "datacenter", "") or self.home
-            cause = error if str(error) else TimeoutError(f"silent for {timeout_s:g} s")
-            finding = _diagnose(asked, cause, self.home, datacenter)
-            return ProbeResult(problem=FindingRow.of(finding))
+            return SiteResponse(
+                problem=FindingRow.of(_diagnose(asked, error, self.home, datacenter))
+            )
+
+
+def listing_cause(error: Exception) -> Cause:
+    """Returns the cause of a gap in a list that covers all datacenters."""
+    if isinstance(error, errors.AccessDeniedError):
+        return requests.LISTING_DENIED
+    if isinstance(error, errors.UnknownMethodError):
+        return requests.LISTING_UNSUPPORTED
+    return requests.LISTING_FAILS
 
 
 def _diagnose(asked: str, error: Exception, home: str, datacenter: str) -> Finding:
@@ -167,7 +196,11 @@ def _diagnose(asked: str, error: Exception, home: str, datacenter: str) -> Findi
         reason = f"The request for {asked} reached a server of Consul."
         remedy = investigate("ask a server of proconsul directly, or upgrade the servers")
         return requests.CANNOT_PROBE.found(reason, remedy=remedy)
-    reason = f"{asked} does not answer: {error}"
+    reason = (
+        f"{asked} gives {error}"
+        if isinstance(error, TimeoutError)
+        else f"{asked} does not answer: {error}"
+    )
     if isinstance(error, errors.UnknownServerError):
         return requests.NO_SUCH_SERVER.found(reason)
     if isinstance(error, errors.NoPathToDatacenterError):
