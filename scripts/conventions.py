@@ -44,20 +44,11 @@ VIEWS = tuple(
 VERDICTS_IN_VIEWS = {
     PACKAGE + path: count
     for path, count in {
-        "cli/federation/history.py": 2,
-        "cli/federation/impact.py": 1,
         "cli/federation/matrix.py": 1,
         "cli/mesh/why.py": 1,
-        "cli/snapshot/schedule.py": 2,
-        "diagnostics/overview/advice.py": 4,
-        "diagnostics/overview/causes.py": 7,
-        "diagnostics/overview/client.py": 1,
-        "diagnostics/overview/matrix_rows.py": 2,
-        "host/status/diagnosis.py": 2,
-        "host/status/links.py": 1,
+        "diagnostics/overview/causes.py": 4,
         "host/status/site_services.py": 2,
         "host/status/upstreams.py": 3,
-        "interfaces/http/diagnostics/inventory.py": 1,
     }.items()
 }
 """How many verdicts each of these views still reaches itself. Lower a number, but never raise or add one."""

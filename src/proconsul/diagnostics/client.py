@@ -170,7 +170,8 @@ class SiteClient:
         stale: bool = True,
     ) -> SiteResponse[ResponseT]:
         try:
-            return SiteResponse(await self.call(method, request, timeout_s, stale=stale))
+            response = await self.call(method, request, timeout_s, stale=stale)
+            return SiteResponse(response)
         except FAILURES as error:
             datacenter = getattr(request, "datacenter", "") or self.home
             return SiteResponse(

@@ -15,8 +15,6 @@ from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
 NAMES_MAX = 5
-_STATES = h.LEADER, h.TRUST_BUNDLE
-"""A site always has these events, so only their changes are printed."""
 
 
 @command(
@@ -101,11 +99,11 @@ def _rows(site: h.SiteEntries, gaps: Sequence[h.UnknownPeriod]) -> Iterator[tupl
         text = f"{entry.severity} ({entry.cause}): {entry.reason}"
         text += " [the site's own account]" if entry.is_account else ""
         text += " [repeatedly in this time]" if entry.is_summary else ""
-        if entry.cause in _STATES:
+        if entry.is_state:
             if states.get((entry.cause, entry.name), entry.node) != entry.node or entry.is_summary:
                 yield _row(entry.began, "", text)
             states[entry.cause, entry.name] = entry.node
-        elif entry.cause == h.PROMOTION:
+        elif entry.is_instant:
             yield _row(entry.began, "", text)
         else:
             suffix = {"ongoing": " so far", "unknown": " or more"}.get(entry.end, "")

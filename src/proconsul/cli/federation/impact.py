@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from proconsul.cli.command import connect
 from proconsul.client import ApiError, models
 from proconsul.config.goflags import Parsed
+from proconsul.domain.diagnosis.causes.requests import hide_something
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
@@ -55,5 +56,5 @@ def _lines(report: models.Impact) -> Iterator[str]:
         yield f"and {len(groups) - GROUPS_MAX} more groups of services and calls"
     if not groups:
         yield "affected services: none are known"
-    if any(gap.cause == "denied" for gap in report.gaps):
+    if hide_something(gap.cause for gap in report.gaps):
         yield "there may be more, which the token may not read"

@@ -19,7 +19,6 @@ from proconsul.cli.reports import decode_report
 from proconsul.cli.snapshot.sources import STORE_FLAGS, store_options
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.server.scheduled_snapshots.locations import locate
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
@@ -60,14 +59,11 @@ def status(parsed: Parsed) -> int:
         age = format_duration(report.age_seconds or 0)
         rows.append(("Taken", f"{last.time} ({age} ago) by {last.node}"))
     out_result(parsed, to_builtins(report), columnize(rows))
-    problems = [
-        (cause, text)
-        for cause, text in advice
-        if cause_named(cause).component is Component.SNAPSHOTS
-    ]
+    causes = ((cause_named(code), text) for code, text in advice)
+    problems = [(cause, text) for cause, text in causes if cause.component is Component.SNAPSHOTS]
     for cause, text in problems:
-        err(f"Warning: {text}" if cause == UNENCRYPTED.id else text)
-    return int(not last or any(cause != UNENCRYPTED.id for cause, _ in problems))
+        err(f"Warning: {text}" if cause.is_tolerated else text)
+    return int(not last or not all(cause.is_tolerated for cause, _ in problems))
 
 
 @command(JSON_FLAG, *STORE_FLAGS, usage="[options] [DIRECTORY | s3://BUCKET/PREFIX]")

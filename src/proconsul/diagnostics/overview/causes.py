@@ -241,6 +241,7 @@ def _cause(
     kind, _, place = fault.partition("/")
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
     members = [symptom for symptom in own if symptom.node and symptom.kind == kind]
+    first = cause_named(own[0].problem.cause)
     title = _TITLES.get(kind, "{} does not answer").format(place)
     if any(symptom.problem.cause == routes.NO_LEADER.code for symptom in own):
         title = f"{place} has no leader"
@@ -248,12 +249,10 @@ def _cause(
         symptom.problem.cause == routes.DETOUR.code for symptom in own
     ):
         title = f"The link between {place} is broken"
-    elif cause_named(own[0].problem.cause).is_planned:
+    elif first.is_planned:
         title = "A gateway is in maintenance"
-    elif own[0].problem.cause == routes.SITE_SILENT.code:
-        title = f"{place} is silent"
-    elif own[0].problem.cause == routes.NO_TUNNEL.code and kind == Component.GATEWAY:
-        title = f"{place} has no tunnel"
+    elif first.title and first.component == kind:
+        title = first.title.format(place)
     elif len(members) > 1:
         title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
     elif members:

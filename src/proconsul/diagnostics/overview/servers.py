@@ -12,7 +12,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient, SiteResponse
-from proconsul.diagnostics.overview.advice import advise
 from proconsul.diagnostics.overview.findings import Freshness, State, worst
 from proconsul.diagnostics.overview.server_rows import (
     AutopilotRow,
@@ -20,6 +19,7 @@ from proconsul.diagnostics.overview.server_rows import (
     Overview,
     ServerRow,
 )
+from proconsul.diagnostics.server_findings import advise
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError

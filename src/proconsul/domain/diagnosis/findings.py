@@ -101,7 +101,7 @@ class Cause(Struct, frozen=True, eq=False):
     """For a finding about a peer, False if its texts never list services. Otherwise only a token that reads
     all services gets them."""
     title: str = ""
-    """The heading of its root cause in the matrix, if its component would mislead. `{}` is the place."""
+    """The matrix's heading for a fault of its component, instead of the general one. `{}` is the place."""
 
     @property
     def code(self) -> str:

@@ -132,6 +132,16 @@ class HistoryEntry(ReportRecord, frozen=True):
     is_account: bool = False
     is_summary: bool = False
 
+    @property
+    def is_state(self) -> bool:
+        """True for an event that a site always has, so that only its changes matter."""
+        return self.cause in (LEADER, TRUST_BUNDLE)
+
+    @property
+    def is_instant(self) -> bool:
+        """True for an event without a duration."""
+        return self.cause == PROMOTION
+
 
 class UnknownPeriod(ReportRecord, frozen=True):
     began: str

@@ -12,7 +12,6 @@ from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.causes.snapshots import UNENCRYPTED
 from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
@@ -157,7 +156,7 @@ def _snapshot_row(observed: MachineObservations) -> StatusRow:
 def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
     findings = (received_finding(advice, machine.datacenter) for advice in overview.advice)
     found = [each for each in findings if each.cause.component is Component.SNAPSHOTS]
-    finding = min(found, key=lambda each: each.cause is UNENCRYPTED, default=None)
+    finding = min(found, key=lambda each: each.cause.is_tolerated, default=None)
     reason = f". {finding.reason}" if finding else ""
     if not ((report := overview.snapshots) and report.last):
         return StatusRow(
@@ -171,5 +170,5 @@ def _last_snapshot(machine: LocalMachine, overview: Overview) -> StatusRow:
         "Snapshot",
         f"{age} ago, in {directory} on {report.last.node}{reason}",
         finding,
-        is_tolerated=finding is not None and finding.cause is UNENCRYPTED,
+        is_tolerated=finding is not None and finding.cause.is_tolerated,
     )

@@ -5,6 +5,8 @@ These say why a report about several datacenters or servers lacks a part.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,
@@ -129,3 +131,8 @@ CENSUS_INCOMPLETE = Cause(
     investigate("see whether `proconsul members` shows them alive"),
     reported_as="incomplete",
 )
+
+
+def hide_something(codes: Iterable[str]) -> bool:
+    """Returns True if the causes of a list's gaps say that the token may not read all of it."""
+    return any(code in (LISTING_DENIED.code, LISTING_FILTERED.code) for code in codes)

@@ -108,7 +108,6 @@ NO_LEADER = RouteCause(
     follows_from=(storage.SERVER_AWAITED, SERVER_UNREACHABLE, SERVER_DOWN),
     reach=ProbeReach.RESPONSE,
     branch_may_report=True,
-    title="{} has no leader",
 )
 NO_GATEWAY = RouteCause(
     "no-gateway",
@@ -246,6 +245,7 @@ NO_TUNNEL = RouteCause(
     ),
     follows_from=(enrolment.REFUSED,),
     part="tunnel",
+    title="{} has no tunnel",
 )
 SITE_SILENT = RouteCause(
     "site-silent",

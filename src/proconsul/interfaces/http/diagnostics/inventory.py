@@ -19,6 +19,7 @@ from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import UnknownPartError
 from proconsul.diagnostics.inventory.what_if import what_if as predict
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.diagnosis.causes.requests import hide_something
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused, refusing
@@ -109,7 +110,9 @@ async def _inventory(
     client = InventoryClient(api.agent.rpc, api.token(req))
     datacenters = await collect(client, with_servers=with_servers)
     # The servers were asked only about the empty prefix, which does not show rules that deny a name.
-    if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in client.gaps):
+    if not authorizer.reads_whole_catalog() and not hide_something(
+        gap.cause for gap in client.gaps
+    ):
         client.note_missing_rule(
             api.config.datacenter, "to read all services and nodes, without exceptions"
         )

@@ -1,4 +1,4 @@
-"""Says what to do next about the servers of a datacenter. It does no I/O."""
+"""The detectors for the servers of a datacenter: quorum, disks and snapshots. There is no I/O here."""
 
 from __future__ import annotations
 
