@@ -23,10 +23,13 @@ from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
+from proconsul.federation.status.probed_route import ProbedRoute
+from proconsul.federation.status.reports import ProbeSummary
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.table import Method
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
+from tests.support.probe_report_support import failure, summary
 
 RULES = {
     "web": 'service "web" { policy = "write" }',
@@ -268,7 +271,8 @@ async def test_an_unverifiable_token_is_denied_with_the_cause_but_the_master_tok
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Tokens, "token", lambda *_: (False, None))
-    report = Mock(datacenters=[Mock(primary=True, cause="no-gateway", awaited=None)])
+    primary = ProbedRoute(datacenter="dc1", primary=True, findings=(failure("dc1", "no-gateway"),))
+    report = ProbeSummary(**summary(primary, here="dc2"))
     agent = Mock(access=world())
     agent._diagnose_outage = lambda token: Agent._diagnose_outage(agent, token)
     agent.core.federation_status = AsyncMock(return_value=report)
