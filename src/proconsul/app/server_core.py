@@ -20,6 +20,7 @@ from proconsul.domain.catalog.types import SERF_CHECK_ID
 from proconsul.domain.diagnosis.site_report import FindingsReport, FindingsRequest
 from proconsul.enrolment.failover import undecided
 from proconsul.federation.status.status_report import FederationStatus, NamesakeRow
+from proconsul.federation.status.visibility import visible_report
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -139,6 +140,7 @@ class ServerCore:
             self.server.peering.reporter.report(token, authorizer),
             self._site_findings(token, authorizer),
         )
+        report = await visible_report(report, report.datacenter, authorizer, self.server.acl, token)
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
@@ -147,7 +149,8 @@ class ServerCore:
             for name, datacenters, fails_over in undecided(self.server.context)
             if authorizer.service_read(name)
         )
-        report = replace(report, namesakes=namesakes).with_sites(sites)
+        remedies = tuple(dict.fromkeys(report.all_remedies()))
+        report = replace(report, namesakes=namesakes, remedies=remedies).with_sites(sites)
         return report.with_peering(peering, *remote)
 
     async def _site_findings(self, token: str, authorizer: Authorizer) -> FindingsReport:

@@ -106,6 +106,7 @@ def subsystems(
         reports(
             context,
             relay=relay,
+            tokens=cluster.acl,
             reporter=federation.status_reporter,
             replicators=replicators,
             raft=consensus.raft,

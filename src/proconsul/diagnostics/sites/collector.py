@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from msgspec.structs import asdict, replace
@@ -12,13 +12,12 @@ from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
-from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 from proconsul.domain.diagnosis.site_report import (
-    MAY_NAME_SERVICES,
     FindingsReport,
     FindingsRequest,
     RankedRow,
@@ -68,10 +67,18 @@ class SiteCollector:
         shown = [request.site] if request.site else sorted(results)
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
-        found = await self._of_sites(request, results, shown, known, authorizer)
+        found = await self._of_sites(request, results, shown, known)
         outages = await self._find_outages(reports, known, silent)
         outages = [outage for outage in outages if outage.site in shown]
-        may_read = await self._service_reader(request.token, authorizer, outages, reports)
+        named = {name for outage in outages for name in (outage.site, outage.caller_site)}
+        named.update(name for name in shown for row in found[name] if row.cause.may_name_services)
+        of_sites = await self._authorizers(request.token, authorizer, named, reports)
+        for name in shown:
+            found[name] = [_visible(row, authorizer, of_sites.get(name)) for row in found[name]]
+
+        def may_read(site: str, service: str) -> bool:
+            return site in of_sites and of_sites[site].service_read(service)
+
         for outage in outages:
             found[outage.site].append(outage.finding(may_read))
         last_seen = self._parts.recorder.last_seen
@@ -96,7 +103,7 @@ class SiteCollector:
             results = await self.watch.latest([self._context.datacenter])
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
-        found = await self._of_sites(request, results, sorted(results), known, EVERYTHING)
+        found = await self._of_sites(request, results, sorted(results), known)
         for outage in await self._find_outages(
             reports, known, silent | self._parts.recorder.silent()
         ):
@@ -109,7 +116,6 @@ class SiteCollector:
         results: Mapping[str, SiteReport | NoReport],
         shown: Sequence[str],
         known: set[str],
-        authorizer: Authorizer,
     ) -> dict[str, list[Finding]]:
         """Returns the findings of the `shown` sites, apart from the outages of services."""
         primary = self._context.config.identity.primary_datacenter
@@ -123,7 +129,7 @@ class SiteCollector:
             if isinstance(result, NoReport):
                 found[name] += of_route or [self._absence(name, result)]
             else:
-                own = [self._own_finding(row, name, authorizer) for row in result.findings]
+                own = [self._own_finding(row, name) for row in result.findings]
                 found[name] += _merged(own, of_route)
         # A site that has never connected has no list, so the primary's list has what concerns it.
         for row in reports.get(primary, SiteReport()).about_others:
@@ -200,32 +206,21 @@ class SiteCollector:
         listed = {row.datacenter for row in record.members()}
         return {self._context.datacenter, *self._parts.recorder.datacenters(), *listed}
 
-    async def _service_reader(
-        self,
-        token: str,
-        authorizer: Authorizer,
-        outages: Sequence[Outage],
-        reports: Mapping[str, SiteReport],
-    ) -> Callable[[str, str], bool]:
-        """Returns whether the token may read a service in a site, as that site would decide it."""
+    async def _authorizers(
+        self, token: str, authorizer: Authorizer, sites: set[str], reports: Mapping[str, SiteReport]
+    ) -> dict[str, Authorizer]:
+        """Returns the token's permissions as each site would decide them, unless they are not known."""
         authorizers = {self._context.datacenter: authorizer}
-        sites = {name for outage in outages for name in (outage.site, outage.caller_site)}
         for name in sorted(sites & reports.keys() - authorizers.keys()):
             with suppress(ProconsulError):
                 authorizers[name] = await self._parts.tokens.resolve_in(
                     name, token, default_allow=reports[name].default_allow
                 )
-        return lambda site, service: site in authorizers and authorizers[site].service_read(service)
+        return authorizers
 
-    def _own_finding(self, row: FindingRow, site: str, authorizer: Authorizer) -> Finding:
+    def _own_finding(self, row: FindingRow, site: str) -> Finding:
         """Prefixes the machines in a remedy with their site, since many sites use the same names."""
         finding = received(row, site)
-        if finding.peer and not authorizer.peering_read():
-            remedy = investigate('ask again with a token that has peering = "read"')
-            return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
-        if finding.peer and row.cause in MAY_NAME_SERVICES and not authorizer.reads_all("service"):
-            remedy = investigate("ask again with a global token that reads all services")
-            return replace(finding, reason=finding.cause.description, remedy=remedy)
         if site == self._context.datacenter:
             return finding
         steps = (
@@ -253,6 +248,14 @@ class SiteCollector:
         reason = f"{name} did not report in time, and no fault of its route is known"
         remedy = investigate("run `proconsul federation status`, which probes its route")
         return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=remedy)
+
+
+def _visible(finding: Finding, authorizer: Authorizer, of_site: Authorizer | None) -> Finding:
+    """Returns the finding without the peers and the services that the token may not read."""
+    if finding.peer and not authorizer.peering_read():
+        remedy = investigate('ask again with a token that has peering = "read"')
+        return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
+    return finding if of_site and of_site.reads_all("service") else finding.without_services()
 
 
 def _merged(own: Sequence[Finding], of_route: Sequence[Finding]) -> list[Finding]:

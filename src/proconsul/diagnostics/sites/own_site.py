@@ -21,7 +21,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.catalog.types import API_GATEWAY
-from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.catalog import cause_in_site, received_finding
 from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import (
@@ -288,4 +288,6 @@ class OwnSite:
 
 def received(row: FindingRow, site: str) -> Finding:
     """Returns the finding of a row in a site's report."""
-    return replace(received_finding(row, site), peer=row.name if row.kind == "peer" else "")
+    cause = cause_in_site(row.cause, row.kind)
+    peer = row.name if row.kind == "peer" else ""
+    return replace(received_finding(row, site), cause=cause, peer=peer)

@@ -76,6 +76,11 @@ def cause_named(code: str, area: ModuleType | None = None) -> Cause:
     return matches[0] if matches else _stand_in(code)
 
 
+def cause_in_site(code: str, kind: str) -> Cause:
+    """Returns the cause of a site's finding about a subject of this `kind`. Peers have codes of their own."""
+    return cause_named(code, peering if kind == "peer" else None)
+
+
 def route_cause_named(code: str) -> RouteCause:
     """Returns the cause of a failed probe. Any other code gets a stand-in without facts about the route."""
     cause = cause_named(code)
@@ -102,4 +107,6 @@ def received_finding(
 
 def _stand_in(code: str) -> RouteCause:
     description = "Another release of proconsul has reported this cause."
-    return RouteCause(code, Component.DATACENTER, Severity.CRITICAL, description)
+    return RouteCause(
+        code, Component.DATACENTER, Severity.CRITICAL, description, may_name_services=True
+    )

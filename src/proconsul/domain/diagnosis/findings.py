@@ -88,6 +88,8 @@ class Cause(Struct, frozen=True, eq=False):
     """True if these causes explain it only when they are known to concern the same machine."""
     reported_as: str = ""
     """The name in reports, if a public report uses the ID of another cause for this one."""
+    may_name_services: bool = True
+    """Reports for `operator:read` then show its texts only to a token that reads all services."""
 
     @property
     def code(self) -> str:
@@ -134,6 +136,12 @@ class Cause(Struct, frozen=True, eq=False):
         )
 
 
+class PlainCause(Cause, frozen=True, eq=False):
+    """A cause whose reasons and remedies name no service, proxy or route, so `operator:read` suffices."""
+
+    may_name_services: bool = False
+
+
 class Finding(Struct, frozen=True, kw_only=True):
     """One occurrence of a cause. A part of the place is empty if the finding is not limited to one."""
 
@@ -164,6 +172,15 @@ class Finding(Struct, frozen=True, kw_only=True):
     def advice(self) -> str:
         """The remedy as text for operators."""
         return remedy_text(self.remedy)
+
+    def without_services(self) -> Finding:
+        """Returns what a token may see if it cannot read all services: at least the cause and the place."""
+        if not self.cause.may_name_services:
+            return self
+        place = self.peer or self.node
+        reason = self.cause.description + (place and f" It concerns {place}.")
+        remedy = investigate("ask again with a global token that reads all services")
+        return replace(self, reason=reason, remedy=remedy)
 
 
 class FindingRow(ReportRecord, frozen=True, kw_only=True):

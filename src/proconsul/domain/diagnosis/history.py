@@ -27,6 +27,7 @@ LEADER = "leader"
 NO_CONTACT = "no-contact"
 PROMOTION = "promotion"
 TRUST_BUNDLE = "trust-bundle"
+EVENTS = LEADER, NO_CONTACT, PROMOTION, TRUST_BUNDLE
 
 Period: TypeAlias = tuple[int, int]
 
@@ -41,7 +42,7 @@ class Episode(GoStruct, frozen=True):
     """With `name`, the subject as in `FindingRow`. It decides who may read the episode."""
     name: str = ""
     reason: str = ""
-    """What was observed at its beginning. Only that of a peer may list other services."""
+    """What was observed at its beginning. It may list services if its cause says so."""
     began_s: int = 0
     until_s: int = 0
     """The last time at which it held. `began_s <= until_s`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from proconsul.domain.diagnosis.findings import Cause
+from proconsul.domain.diagnosis.findings import PlainCause
 
 
 class Side(Enum):
@@ -30,7 +30,7 @@ class ProbeReach(Enum):
     """A server has responded, so the route itself works."""
 
 
-class RouteCause(Cause, frozen=True, eq=False):
+class RouteCause(PlainCause, frozen=True, eq=False):
     """The cause of a failed probe."""
 
     side: Side = Side.DESTINATION

@@ -16,7 +16,6 @@ from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.causes import (
     certificates,
     health,
-    peering,
     routes,
     services,
     snapshots,
@@ -50,23 +49,6 @@ UPKEEP = frozenset(
     )
 )
 """The causes that a server finds by looking at itself. No probe finds them before calls fail."""
-
-MAY_NAME_SERVICES = frozenset(
-    cause.code
-    for cause in (
-        health.BRANCH_REPORTS,
-        peering.BAD_CHAIN,
-        peering.EXPORT_REFUSED,
-        peering.EXPORT_TRUNCATED,
-        peering.IMPORT_REFUSED,
-        peering.NO_GATEWAY,
-        peering.NO_INTENTION,
-        peering.NO_PEER_GATEWAY,
-        peering.NOT_EXPORTED,
-        peering.NOT_IMPORTED,
-    )
-)
-"""The causes of a peer's findings whose texts list services. Their reader must be able to read all."""
 
 
 class FailedPart(StrEnum):

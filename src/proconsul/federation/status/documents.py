@@ -50,6 +50,11 @@ def encoded(report: ReportRecord) -> ServerReport:
     return ServerReport(to_json(report).decode())
 
 
+def decoded(whole: ServerReport) -> reports.ProbeReport:
+    """Returns the probe report in a response."""
+    return msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
+
+
 async def probe_report(
     context: ServerContext,
     probe: Callable[[], Awaitable[FederationStatus]],
@@ -82,9 +87,10 @@ def open_choices(
     return found
 
 
-def with_warnings(whole: ServerReport, here: str, findings: Sequence[Finding]) -> ServerReport:
+def with_warnings(
+    report: reports.ProbeReport, here: str, findings: Sequence[Finding]
+) -> ServerReport:
     """Returns a probe report with the findings among the warnings of the datacenter `here`."""
-    report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
     added = tuple(map(reports.Probe.of_health, findings))
     rows = tuple(
         replace(row, warnings=row.warnings + added) if row.datacenter == here else row
@@ -99,7 +105,7 @@ def only_links(whole: ServerReport) -> ServerReport:
     It has the verdict on each route and the healthy gateways, but nothing about the health of
     machines, replication or peers.
     """
-    report = msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
+    report = decoded(whole)
     links = tuple(
         replace(
             row,

@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
@@ -26,6 +27,7 @@ from proconsul.domain.federation.states import (
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage, report_timeout_s
 from proconsul.federation.status.reporter import StatusReporter
+from proconsul.federation.status.visibility import visible_report
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, HopError
@@ -127,11 +129,13 @@ class _ProbeReports:
     def __init__(
         self,
         context: ServerContext,
+        tokens: TokenResolver,
         reporter: StatusReporter,
         replicators: Mapping[str, Replicator],
         undecided: Callable[[], Iterable[tuple[str, set[str], bool]]],
     ) -> None:
         self._context = context
+        self._tokens = tokens
         self._reporter = reporter
         self._replicators = replicators
         self._undecided = undecided
@@ -148,15 +152,20 @@ class _ProbeReports:
         return await self._links[self._prepare(request)]
 
     async def for_caller(self, request: ServerReportRequest, call: Call) -> ServerReport:
-        """Returns the probe report, with the open choices of the services that the caller may read."""
+        """Returns the probe report, with only the services and open choices that the caller may read."""
         from proconsul.federation.status import documents
 
-        report = await self._reports[self._prepare(request)]
+        here = self._context.datacenter
+        shared = await self._reports[self._prepare(request)]
+        report = await compute(documents.decoded, shared)
+        status = await visible_report(
+            report.status, here, call.authorizer, self._tokens, request.token
+        )
         may_read = call.authorizer.service_read
         visible = [row for row in await self._choices if not row.service or may_read(row.service)]
-        if not visible:
-            return report
-        return await compute(documents.with_warnings, report, self._context.datacenter, visible)
+        if not visible and status == report.status:
+            return shared
+        return await compute(documents.with_warnings, replace(report, status=status), here, visible)
 
     def _prepare(self, request: ServerReportRequest) -> Coverage:
         """Returns the key of the shared report for a request. Only known names make new keys."""
@@ -205,6 +214,7 @@ class _ProbeReports:
 def reports(
     context: ServerContext,
     relay: ReportRelay,
+    tokens: TokenResolver,
     reporter: StatusReporter,
     replicators: Mapping[str, Replicator],
     raft: RaftNode,
@@ -216,7 +226,7 @@ def reports(
 
     `undecided()` yields the fields of a `NamesakeRow` for each service that needs a choice.
     """
-    probes = _ProbeReports(context, reporter, replicators, undecided)
+    probes = _ProbeReports(context, tokens, reporter, replicators, undecided)
 
     async def probe_report(request: ServerReportRequest, call: Call) -> ServerReport:
         own = partial(probes.for_caller, request, call)

@@ -107,8 +107,7 @@ class StatusReporter:
         if report.replication:
             replication = replace(report.replication, problems=found)
             report = replace(report, replication=replication, healthy=report.healthy and not found)
-        remedies = tuple(dict.fromkeys(report.all_remedies()))
-        return replace(report, promotion=primary_status(self._context), remedies=remedies)
+        return replace(report, promotion=primary_status(self._context))
 
     async def probe(
         self, coverage: Coverage = EVERYWHERE, *, is_quiet: bool = False

@@ -15,9 +15,9 @@ from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h
+from proconsul.domain.diagnosis.catalog import cause_in_site
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Severity
-from proconsul.domain.diagnosis.site_report import MAY_NAME_SERVICES
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.runtime.workers import compute
 from proconsul.util.clock import parse_moment, rfc3339
@@ -133,7 +133,7 @@ async def _site_authorizer(
     """Returns the token's permissions as the site would decide them, or None if unknown or not needed."""
     if history.name == parts.context.datacenter:
         return authorizer
-    if any(row.kind in ("service", "peer") for row in history.episodes):
+    if any(row.kind == "service" or _may_list_services(row) for row in history.episodes):
         with suppress(ProconsulError):
             return await parts.tokens.resolve_in(
                 history.name, token, default_allow=history.default_allow
@@ -147,12 +147,18 @@ def _may_read(authorizer: Authorizer, of_site: Authorizer | None, episode: h.Epi
     return episode.kind != "peer" or authorizer.peering_read()
 
 
+def _may_list_services(episode: h.Episode) -> bool:
+    """The episode of a service names only that service, for which `_may_read` decides."""
+    if episode.kind == "service" or episode.cause in h.EVENTS:
+        return False
+    return cause_in_site(episode.cause, episode.kind).may_name_services
+
+
 def _without_listed_services(episode: h.Episode) -> h.Episode:
-    if episode.kind != "peer" or episode.cause not in MAY_NAME_SERVICES:
+    if not _may_list_services(episode):
         return episode
-    reason = (
-        f"it concerns the peer {episode.name}, and only a token that reads all services sees more"
-    )
+    subject = f"the peer {episode.name}" if episode.kind == "peer" else episode.node or "the site"
+    reason = f"it concerns {subject}, and only a token that reads all services sees more"
     return replace(episode, reason=reason)
 
 

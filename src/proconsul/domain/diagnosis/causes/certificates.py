@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -19,56 +19,56 @@ from proconsul.domain.federation.remedies import (
 
 ROTATE_ROOT = "connect", "ca", "rotate"
 
-EXPIRES = Cause(
+EXPIRES = PlainCause(
     "certificate-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "A certificate that a server uses expires soon, or has expired.",
     investigate("take the remedy for its kind, which the report names"),
 )
-FILE_EXPIRES = Cause(
+FILE_EXPIRES = PlainCause(
     "certificate-file-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "A certificate from a file expires soon, or has expired.",
     investigate("replace cert_file and key_file, then run `proconsul reload`"),
 )
-NOT_RENEWED = Cause(
+NOT_RENEWED = PlainCause(
     "certificate-not-renewed",
     Component.CERTIFICATE,
     Severity.WARNING,
     "A certificate that renews itself expires soon, or has expired.",
     investigate("the agent should have renewed it. Its log says what fails"),
 )
-OWN_CA_EXPIRES = Cause(
+OWN_CA_EXPIRES = PlainCause(
     "own-ca-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "Your own CA for agents expires soon, or has expired.",
     investigate("add a new CA to ca_file on all agents, then replace their certificates"),
 )
-MANAGED_CA_EXPIRES = Cause(
+MANAGED_CA_EXPIRES = PlainCause(
     "managed-ca-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "The managed CA for agents expires soon, or has expired.",
     investigate("rotate it with `proconsul tls ca rotate`"),
 )
-MESH_ROOT_EXPIRES = Cause(
+MESH_ROOT_EXPIRES = PlainCause(
     "mesh-root-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "The mesh's root expires soon, or has expired.",
     run("", *ROTATE_ROOT),
 )
-BRANCH_ROOT_EXPIRES = Cause(
+BRANCH_ROOT_EXPIRES = PlainCause(
     "branch-root-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
     "A branch's own root for the mesh expires soon. A rotation in the primary does not replace it.",
     run(DATACENTER, *ROTATE_ROOT),
 )
-INTERMEDIATE_EXPIRES = Cause(
+INTERMEDIATE_EXPIRES = PlainCause(
     "mesh-intermediate-expires",
     Component.CERTIFICATE,
     Severity.WARNING,
@@ -76,7 +76,7 @@ INTERMEDIATE_EXPIRES = Cause(
     investigate("the leader should have renewed it in the primary. Its log says what fails"),
     follows_from=(MESH_ROOT_EXPIRES,),
 )
-TOKEN_EXPIRES = Cause(
+TOKEN_EXPIRES = PlainCause(
     "token-expires",
     Component.ACL,
     Severity.WARNING,

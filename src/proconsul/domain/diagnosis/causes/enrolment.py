@@ -5,10 +5,10 @@ The datacenter that has made an invitation finds these, when it refuses a machin
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.findings import Cause, Component, Severity
+from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
 from proconsul.domain.federation.remedies import investigate, provided, run
 
-REFUSED = Cause(
+REFUSED = PlainCause(
     "machine-refused",
     Component.MACHINE,
     Severity.WARNING,

@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.enrolment import namesakes
@@ -44,7 +45,7 @@ _DEAD_GATEWAY = (
     routes.SITE_SILENT,
 )
 
-AUTHORITY_INVALID = Cause(
+AUTHORITY_INVALID = PlainCause(
     "authority-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -60,7 +61,7 @@ AUTHORITY_INVALID = Cause(
     ),
     follows_from=(routes.CLOCK_SKEW, routes.BRANCH_ROOT_EXPIRED),
 )
-BRANCH_OBSTACLE = Cause(
+BRANCH_OBSTACLE = PlainCause(
     "branch-obstacle",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -68,7 +69,7 @@ BRANCH_OBSTACLE = Cause(
     " proconsul, or a server without ACLs, the managed CA or mesh gateways.",
     investigate("upgrade or stop the agent that the reason names, or restore the setting"),
 )
-LEAF_INVALID = Cause(
+LEAF_INVALID = PlainCause(
     "leaf-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -77,14 +78,14 @@ LEAF_INVALID = Cause(
     + provided(NO_HELP, investigate("read the log of {node}")),
     follows_from=(AUTHORITY_INVALID,),
 )
-MACHINE_COPY = Cause(
+MACHINE_COPY = PlainCause(
     "machine-copy",
     Component.MACHINE,
     Severity.WARNING,
     "A copy of a running machine has started, and was fenced.",
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
 )
-MACHINE_NAMESAKE = Cause(
+MACHINE_NAMESAKE = PlainCause(
     "machine-namesake",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -92,7 +93,7 @@ MACHINE_NAMESAKE = Cause(
     " replacement.",
     run("", "machines", "revoke", "-keep-invitation", "-key", "{key}", "{datacenter}/{node}"),
 )
-MACHINE_SILENT = Cause(
+MACHINE_SILENT = PlainCause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -104,14 +105,14 @@ MACHINE_SILENT = Cause(
     follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
     same_node=True,
 )
-MACHINE_LEFT = Cause(
+MACHINE_LEFT = PlainCause(
     "machine-left",
     Component.MACHINE,
     Severity.WARNING,
     "A listed machine has left gracefully. Leaving revokes nothing, so it may return.",
     provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
 )
-MACHINE_LOCKED_OUT = Cause(
+MACHINE_LOCKED_OUT = PlainCause(
     "machine-locked-out",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -119,7 +120,7 @@ MACHINE_LOCKED_OUT = Cause(
     wait("certificates are renewed automatically") + _ENROL,
     follows_from=(*routes.CUTS, AUTHORITY_INVALID),
 )
-MACHINE_TOKEN = Cause(
+MACHINE_TOKEN = PlainCause(
     "machine-token",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -136,7 +137,7 @@ PROXY_TOKEN = Cause(
     " intentions that it received.",
     (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
 )
-MACHINE_GATEWAY = Cause(
+MACHINE_GATEWAY = PlainCause(
     "machine-gateway",
     Component.GATEWAY,
     Severity.CRITICAL,
@@ -144,7 +145,7 @@ MACHINE_GATEWAY = Cause(
     (Step(Action.RESTART_GATEWAY, DATACENTER, (NODE,)), *_ENROL),
     follows_from=(*_DEAD_GATEWAY, routes.NO_GATEWAY, routes.SERVERS_NOT_EXPOSED),
 )
-GATEWAY_UNHEALTHY = Cause(
+GATEWAY_UNHEALTHY = PlainCause(
     "gateway-unhealthy",
     Component.GATEWAY,
     Severity.WARNING,
@@ -152,14 +153,14 @@ GATEWAY_UNHEALTHY = Cause(
     investigate("start its Envoy and its agent, or deregister it"),
     reported_as="unhealthy",
 )
-TWO_PRIMARIES = Cause(
+TWO_PRIMARIES = PlainCause(
     "two-primaries",
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "Two datacenters act as the primary, and the changes in one of them will be lost.",
     _AWAIT_EXCHANGE,
 )
-PRIMARY_DIFFERS = Cause(
+PRIMARY_DIFFERS = PlainCause(
     "primary-differs",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -167,7 +168,7 @@ PRIMARY_DIFFERS = Cause(
     _AWAIT_EXCHANGE,
     follows_from=(TWO_PRIMARIES,),
 )
-GATEWAYS_DIFFER = Cause(
+GATEWAYS_DIFFER = PlainCause(
     "gateways-differ",
     Component.GATEWAY,
     Severity.CRITICAL,
@@ -175,7 +176,7 @@ GATEWAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-ROOTS_DIFFER = Cause(
+ROOTS_DIFFER = PlainCause(
     "roots-differ",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -183,14 +184,14 @@ ROOTS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-REVOCATIONS_DIFFER = Cause(
+REVOCATIONS_DIFFER = PlainCause(
     "revocations-differ",
     Component.MACHINE,
     Severity.CRITICAL,
     "Two servers know different revocations or removals.",
     _AWAIT_EXCHANGE,
 )
-RELAYS_DIFFER = Cause(
+RELAYS_DIFFER = PlainCause(
     "relays-differ",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -198,7 +199,7 @@ RELAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-UNCHECKED = Cause(
+UNCHECKED = PlainCause(
     "not-checked",
     Component.DATACENTER,
     Severity.UNKNOWN,
@@ -206,14 +207,14 @@ UNCHECKED = Cause(
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
 )
-SITE_UNREPORTED = Cause(
+SITE_UNREPORTED = PlainCause(
     "site-unreported",
     Component.DATACENTER,
     Severity.UNKNOWN,
     "A site does not report its findings, and no fault of its route is known.",
     investigate("replace the servers of {datacenter} with proconsul, or monitor them directly"),
 )
-RELEASE_OUTDATED = Cause(
+RELEASE_OUTDATED = PlainCause(
     "release-outdated",
     Component.DATACENTER,
     Severity.CRITICAL,
@@ -249,14 +250,14 @@ NAMESAKES = Cause(
         ),
     ),
 )
-PROMOTION_CONFLICTS = Cause(
+PROMOTION_CONFLICTS = PlainCause(
     "promotion-conflicts",
     Component.REPLICATION,
     Severity.NOTE,
     "Some rows differed from those of a new primary, and were saved.",
     investigate("review them with `proconsul federation conflicts`"),
 )
-INTENTION_DATACENTER = Cause(
+INTENTION_DATACENTER = PlainCause(
     "intention-datacenter",
     Component.INTENTIONS,
     Severity.WARNING,
@@ -265,7 +266,7 @@ INTENTION_DATACENTER = Cause(
     investigate("correct or delete these intentions, which `proconsul intention list` shows")
     + provided("the site is planned", investigate("invite it, which ends this warning")),
 )
-SINGLE_GATEWAY = Cause(
+SINGLE_GATEWAY = PlainCause(
     "single-gateway",
     Component.GATEWAY,
     Severity.NOTE,

@@ -12,6 +12,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -176,7 +177,7 @@ EXTERNAL_FAILS = Cause(
         " other values for -external, -check or the -tls options"
     ),
 )
-SERVICE_NOT_RESTORED = Cause(
+SERVICE_NOT_RESTORED = PlainCause(
     "service-not-restored",
     Component.SERVICES,
     Severity.WARNING,

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.findings import DATACENTER, NODE, Cause, Component, Severity
+from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
+    Component,
+    PlainCause,
+    Severity,
+)
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Action,
@@ -19,28 +25,28 @@ def _end_with(*arguments: str) -> Remedy:
     return provided("it should take calls again", (step,))
 
 
-NODE_MAINTENANCE = Cause(
+NODE_MAINTENANCE = PlainCause(
     "node-maintenance",
     Component.MACHINE,
     Severity.WARNING,
     "A node is in maintenance, so none of its instances gets calls.",
     remedy=_end_with("maint", "-disable"),
 )
-SERVICE_MAINTENANCE = Cause(
+SERVICE_MAINTENANCE = PlainCause(
     "service-maintenance",
     Component.SERVICES,
     Severity.WARNING,
     "An instance without a proxy is in maintenance.",
     remedy=_end_with("maint", "-disable", "-service", "{instance}"),
 )
-DRAINED = Cause(
+DRAINED = PlainCause(
     "drained",
     Component.SERVICES,
     Severity.WARNING,
     "An instance with a sidecar, or a gateway, is drained or in maintenance.",
     remedy=_end_with("services", "undrain", "{instance}"),
 )
-STOPPING = Cause(
+STOPPING = PlainCause(
     "stopping",
     Component.PROXY,
     Severity.WARNING,

@@ -12,6 +12,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
     declared_in,
 )
@@ -41,7 +42,7 @@ _SHARE_ADDRESS = (
 )
 _DEAD_GATEWAY = routes.NO_GATEWAY, routes.GATEWAY_REFUSED, routes.GATEWAY_AGENT_DOWN
 
-UNCHECKED = Cause(
+UNCHECKED = PlainCause(
     "peering-not-checked",
     Component.STREAM,
     Severity.UNKNOWN,
@@ -50,70 +51,70 @@ UNCHECKED = Cause(
     follows_from=(routes.NO_LEADER,),
     reported_as="not-checked",
 )
-CONNECTING = Cause(
+CONNECTING = PlainCause(
     "connecting",
     Component.STREAM,
     Severity.UNKNOWN,
     "A new leader has not dialed yet.",
     wait("the leader is dialing"),
 )
-DELETING = Cause(
+DELETING = PlainCause(
     "deleting",
     Component.STREAM,
     Severity.WARNING,
     "We have deleted the peering, and its imports are being removed.",
     wait("the leader is removing the imported data"),
 )
-TERMINATED = Cause(
+TERMINATED = PlainCause(
     "terminated",
     Component.STREAM,
     Severity.CRITICAL,
     "The peer has deleted the peering.",
     _PEER_ANEW,
 )
-UNKNOWN_STATE = Cause(
+UNKNOWN_STATE = PlainCause(
     "unknown-state",
     Component.STREAM,
     Severity.CRITICAL,
     "A later version has stored a state that we do not know, so the peer has no access.",
     _PEER_ANEW,
 )
-TOKEN_UNUSED = Cause(
+TOKEN_UNUSED = PlainCause(
     "token-unused",
     Component.STREAM,
     Severity.CRITICAL,
     "We have generated a token, but the peer has not used it, or cannot connect.",
     remedies.at_peer(PEER, remedies.establish("", OUR_NAME)),
 )
-TOKEN_REFUSED = Cause(
+TOKEN_REFUSED = PlainCause(
     "token-refused",
     Component.STREAM,
     Severity.CRITICAL,
     "A token was presented that is used, or that a newer one has revoked.",
     _NEW_TOKEN,
 )
-NOT_ESTABLISHED = Cause(
+NOT_ESTABLISHED = PlainCause(
     "not-established",
     Component.STREAM,
     Severity.CRITICAL,
     "We are the dialer, but have no secret.",
     _NEW_TOKEN,
 )
-SECRET_REFUSED = Cause(
+SECRET_REFUSED = PlainCause(
     "secret-refused",
     Component.STREAM,
     Severity.CRITICAL,
     "The sides have different secrets, as after a restore into new servers.",
     _NEW_TOKEN,
 )
-UNKNOWN_AT_PEER = Cause(
+UNKNOWN_AT_PEER = PlainCause(
     "unknown-at-peer",
     Component.STREAM,
     Severity.CRITICAL,
     "The acceptor has lost the peering in a restore, or has deleted it during an outage.",
     _NEW_TOKEN + provided("it was deleted on purpose", remedies.delete(DATACENTER, PEER)),
 )
-UNTRUSTED = Cause(
+UNTRUSTED = PlainCause(
     "peer-untrusted",
     Component.STREAM,
     Severity.CRITICAL,
@@ -121,7 +122,7 @@ UNTRUSTED = Cause(
     " a row.",
     _NEW_TOKEN,
 )
-NO_STREAM_GATEWAY = Cause(
+NO_STREAM_GATEWAY = PlainCause(
     "no-gateway-for-stream",
     Component.STREAM,
     Severity.CRITICAL,
@@ -129,35 +130,35 @@ NO_STREAM_GATEWAY = Cause(
     _START_GATEWAY,
     follows_from=_DEAD_GATEWAY,
 )
-NO_ADDRESS = Cause(
+NO_ADDRESS = PlainCause(
     "no-address",
     Component.STREAM,
     Severity.CRITICAL,
     "We are the acceptor, but none of our servers has a port for peers.",
     investigate("set `ports.grpc_tls` on the servers of {datacenter}"),
 )
-UNREACHABLE = Cause(
+UNREACHABLE = PlainCause(
     "peer-unreachable",
     Component.STREAM,
     Severity.CRITICAL,
     "No TLS handshake succeeds, because of a firewall, a gateway without a route, or a dead peer.",
     investigate("open the firewall towards the peer") + _ASK_PEER,
 )
-NOT_DIALED = Cause(
+NOT_DIALED = PlainCause(
     "not-dialed",
     Component.STREAM,
     Severity.CRITICAL,
     "We are the acceptor, and the dialer does not connect.",
     remedies.ask_peer(PEER),
 )
-NO_PEER_LEADER = Cause(
+NO_PEER_LEADER = PlainCause(
     "no-peer-leader",
     Component.STREAM,
     Severity.CRITICAL,
     "The peer's servers have no leader.",
     remedies.ask_peer(PEER),
 )
-STREAM_BROKEN = Cause(
+STREAM_BROKEN = PlainCause(
     "stream-broken",
     Component.STREAM,
     Severity.CRITICAL,
@@ -176,7 +177,7 @@ IMPORT_REFUSED = Cause(
     " `peering.max_import_bytes` allow.",
     investigate("the peer {peer} has to correct this, or export less"),
 )
-BUNDLE_MISSING = Cause(
+BUNDLE_MISSING = PlainCause(
     "bundle-missing",
     Component.BUNDLE,
     Severity.CRITICAL,
@@ -184,7 +185,7 @@ BUNDLE_MISSING = Cause(
     wait("it is sent when the stream begins") + _ASK_PEER,
     follows_from=(IMPORT_REFUSED,),
 )
-BUNDLE_EXPIRED = Cause(
+BUNDLE_EXPIRED = PlainCause(
     "bundle-expired",
     Component.BUNDLE,
     Severity.CRITICAL,
@@ -192,7 +193,7 @@ BUNDLE_EXPIRED = Cause(
     remedies.at_peer(PEER, investigate("the peer has to rotate the root of its mesh")),
     follows_from=OUTAGES,
 )
-BUNDLE_REFUSED = Cause(
+BUNDLE_REFUSED = PlainCause(
     "bundle-refused",
     Component.BUNDLE,
     Severity.CRITICAL,
@@ -200,7 +201,7 @@ BUNDLE_REFUSED = Cause(
     investigate("the peer needs a mesh CA of its own, and not a copy of another cluster's")
     + provided("it cannot have one", remedies.delete(DATACENTER, PEER)),
 )
-ROOTS_NOT_SENT = Cause(
+ROOTS_NOT_SENT = PlainCause(
     "roots-not-sent",
     Component.BUNDLE,
     Severity.CRITICAL,
@@ -254,7 +255,7 @@ EXPORT_TRUNCATED = Cause(
     "A service of ours exceeds the 8 MiB of one message, so the peer gets only some instances.",
     investigate("split the service, or shorten its tags and metadata"),
 )
-ADDRESS_REFUSED = Cause(
+ADDRESS_REFUSED = PlainCause(
     "address-refused",
     Component.SERVICES,
     Severity.CRITICAL,
@@ -262,14 +263,14 @@ ADDRESS_REFUSED = Cause(
     " registered there.",
     _SHARE_ADDRESS,
 )
-ADDRESS_SHARED = Cause(
+ADDRESS_SHARED = PlainCause(
     "address-shared",
     Component.SERVICES,
     Severity.WARNING,
     "Our gateways would refuse the peer's IP address, but nothing has the gateway mode `local` yet.",
     _SHARE_ADDRESS,
 )
-ONLY_DISCOVERY = Cause(
+ONLY_DISCOVERY = PlainCause(
     "no-mesh-endpoints",
     Component.SERVICES,
     Severity.WARNING,
@@ -290,7 +291,7 @@ NO_INTENTION = Cause(
     "No service of the peer may call an exported service.",
     remedies.allow(DATACENTER, "<its service>", PEER, SERVICE),
 )
-UNKNOWN_PEER = Cause(
+UNKNOWN_PEER = PlainCause(
     "unknown-peer",
     Component.SERVICES,
     Severity.WARNING,
@@ -300,7 +301,7 @@ UNKNOWN_PEER = Cause(
         "the peering is yet to be made", remedies.new_token(DATACENTER, PEER, is_dialer=False)
     ),
 )
-SAME_IDENTITY = Cause(
+SAME_IDENTITY = PlainCause(
     "same-identity",
     Component.SERVICES,
     Severity.WARNING,

@@ -8,8 +8,8 @@ from __future__ import annotations
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -20,7 +20,7 @@ from proconsul.domain.federation.remedies import (
     run,
 )
 
-FAILS = Cause(
+FAILS = PlainCause(
     "replication",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -30,7 +30,7 @@ FAILS = Cause(
     ),
     follows_from=(*routes.CUTS, routes.ACL, storage.STALLED),
 )
-FOREIGN_PRIMARY = Cause(
+FOREIGN_PRIMARY = PlainCause(
     "foreign-primary",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -44,7 +44,7 @@ FOREIGN_PRIMARY = Cause(
     ),
     reported_as="replication",
 )
-UNSUPPORTED_ROWS = Cause(
+UNSUPPORTED_ROWS = PlainCause(
     "unsupported-rows",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -55,7 +55,7 @@ UNSUPPORTED_ROWS = Cause(
     ),
     reported_as="replication",
 )
-TOKEN = Cause(
+TOKEN = PlainCause(
     "replication-token",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -66,7 +66,7 @@ TOKEN = Cause(
     ),
     reported_as="replication",
 )
-NOT_LEADER = Cause(
+NOT_LEADER = PlainCause(
     "not-leader",
     Component.REPLICATION,
     Severity.UNKNOWN,
@@ -74,7 +74,7 @@ NOT_LEADER = Cause(
     investigate("check that there is a leader that runs proconsul"),
     follows_from=(routes.NO_LEADER,),
 )
-KEYS_LAG = Cause(
+KEYS_LAG = PlainCause(
     "keys-lag",
     Component.REPLICATION,
     Severity.WARNING,
@@ -84,7 +84,7 @@ KEYS_LAG = Cause(
     ),
     follows_from=(*routes.CUTS, routes.OFFLINE),
 )
-KEYS_CONFLICT = Cause(
+KEYS_CONFLICT = PlainCause(
     "keys-conflict",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -96,7 +96,7 @@ KEYS_CONFLICT = Cause(
         " shared-keys entry would replace such keys in all datacenters"
     ),
 )
-KEYS_DIVERGED = Cause(
+KEYS_DIVERGED = PlainCause(
     "keys-diverged",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -108,7 +108,7 @@ KEYS_DIVERGED = Cause(
         " include {datacenter}"
     ),
 )
-KEYS_SUSPENDED = Cause(
+KEYS_SUSPENDED = PlainCause(
     "keys-suspended",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -118,7 +118,7 @@ KEYS_SUSPENDED = Cause(
         " run `proconsul config delete -kind shared-keys -name {name}`, and write that entry again"
     ),
 )
-KEYS_TOO_LARGE = Cause(
+KEYS_TOO_LARGE = PlainCause(
     "keys-too-large",
     Component.REPLICATION,
     Severity.CRITICAL,

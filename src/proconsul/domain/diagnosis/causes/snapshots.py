@@ -9,13 +9,14 @@ from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
     investigate,
 )
 
-FAIL = Cause(
+FAIL = PlainCause(
     "snapshots-fail",
     Component.SNAPSHOTS,
     Severity.WARNING,
@@ -26,7 +27,7 @@ FAIL = Cause(
         " have free space"
     ),
 )
-OVERDUE = Cause(
+OVERDUE = PlainCause(
     "snapshots-overdue",
     Component.SNAPSHOTS,
     Severity.WARNING,

@@ -8,8 +8,8 @@ from __future__ import annotations
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -23,7 +23,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.operator import incidents
 
-DISK_LOW = Cause(
+DISK_LOW = PlainCause(
     "disk-low",
     Component.SERVERS,
     Severity.WARNING,
@@ -31,7 +31,7 @@ DISK_LOW = Cause(
     " used up.",
     (Step(Action.FREE_DISK, DATACENTER, (NODE,)),),
 )
-STALLED = Cause(
+STALLED = PlainCause(
     "server-stalled",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -41,7 +41,7 @@ STALLED = Cause(
     follows_from=(DISK_LOW,),
     same_node=True,
 )
-STATE_DIFFERS = Cause(
+STATE_DIFFERS = PlainCause(
     "state-differs",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -49,14 +49,14 @@ STATE_DIFFERS = Cause(
     " acknowledged it.",
     investigate(f"follow {incidents.RUNBOOK}"),
 )
-SERVER_AWAITED = Cause(
+SERVER_AWAITED = PlainCause(
     "server-awaited",
     Component.SERVERS,
     Severity.CRITICAL,
     "A server has lost its state, and the latest writes may be only on one that does not respond.",
     investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
 )
-OTHER_CLUSTER = Cause(
+OTHER_CLUSTER = PlainCause(
     "other-cluster",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -65,14 +65,14 @@ OTHER_CLUSTER = Cause(
         "stop the server whose cluster is not this datacenter's, and correct its retry_join"
     ),
 )
-OTHER_GENERATION = Cause(
+OTHER_GENERATION = PlainCause(
     "other-generation",
     Component.SERVERS,
     Severity.CRITICAL,
     "A server has missed a recovery of its datacenter.",
     wait("the earlier generation sets its data aside once the later one has a leader"),
 )
-DATA_SET_ASIDE = Cause(
+DATA_SET_ASIDE = PlainCause(
     "data-set-aside",
     Component.SERVERS,
     Severity.NOTE,

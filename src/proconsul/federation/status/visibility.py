@@ -1,0 +1,48 @@
+"""Removes the names of services from a shared probe report, unless its reader may see them."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from proconsul.acl.resolver import TokenResolver
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.federation.status.reports import Probe, ProbeSummary
+from proconsul.util.errors import ProconsulError
+
+SummaryT = TypeVar("SummaryT", bound=ProbeSummary)
+ProbeT = TypeVar("ProbeT", bound=Probe)
+
+
+async def visible_report(
+    status: SummaryT, here: str, authorizer: Authorizer, tokens: TokenResolver, token: str
+) -> SummaryT:
+    """Returns the report for this token, whose permissions in the datacenter `here` are `authorizer`.
+
+    Probes do not tell the default policy of another datacenter, so only the token's own rules count there.
+    """
+
+    async def reads_services(site: str) -> bool:
+        if site == here:
+            return authorizer.reads_all("service")
+        try:
+            return (await tokens.resolve_in(site, token, default_allow=False)).reads_all("service")
+        except ProconsulError:
+            return False
+
+    rows = []
+    for row in status.datacenters:
+        findings = tuple(map(_without_services, row.findings))
+        warnings = tuple(map(_without_services, row.warnings))
+        hidden = replace(row, findings=findings, warnings=warnings)
+        rows.append(row if hidden == row or await reads_services(row.datacenter) else hidden)
+    return replace(status, datacenters=tuple(rows))
+
+
+def _without_services(row: ProbeT) -> ProbeT:
+    finding = row.finding()
+    hidden = finding.without_services()
+    if hidden == finding:
+        return row
+    return replace(row, reason=hidden.reason).with_steps(hidden.remedy)
