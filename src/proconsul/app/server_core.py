@@ -19,6 +19,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport, FindingsReque
 from proconsul.enrolment.failover import undecided
 from proconsul.federation.status.probed_route import FoundBy
 from proconsul.federation.status.status_report import FederationStatus
+from proconsul.federation.status.visibility import visible_report
 from proconsul.gossip.pool import PoolEvent
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -138,6 +139,7 @@ class ServerCore:
             self.server.peering.reporter.report(token, authorizer),
             self._site_findings(token, authorizer),
         )
+        report = await visible_report(report, report.datacenter, authorizer, self.server.acl, token)
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))

@@ -98,8 +98,7 @@ class Cause(Struct, frozen=True, eq=False):
     """True if a branch may name it about itself. Its remedy must then disclose no secret, and have no command
     for another site. Other causes of a branch are shown as `branch-reports`."""
     may_name_services: bool = True
-    """For a finding about a peer, False if its texts never list services. Otherwise only a token that reads
-    all services gets them."""
+    """Reports for `operator:read` then show its texts only to a token that reads all services."""
     title: str = ""
     """The matrix's heading for a fault of its component, instead of the general one. `{}` is the place."""
 
@@ -148,6 +147,12 @@ class Cause(Struct, frozen=True, eq=False):
         )
 
 
+class PlainCause(Cause, frozen=True, eq=False):
+    """A cause whose reasons and remedies name no service, proxy or route, so `operator:read` suffices."""
+
+    may_name_services: bool = False
+
+
 class Finding(Struct, frozen=True, kw_only=True):
     """One occurrence of a cause. A part of the place is empty if the finding is not limited to one."""
 
@@ -178,6 +183,15 @@ class Finding(Struct, frozen=True, kw_only=True):
     def advice(self) -> str:
         """The remedy as text for operators."""
         return remedy_text(self.remedy)
+
+    def without_services(self) -> Finding:
+        """Returns what a token may see if it cannot read all services: at least the cause and the place."""
+        if not self.cause.may_name_services:
+            return self
+        place = self.peer or self.node
+        reason = self.cause.description + (place and f" It concerns {place}.")
+        remedy = investigate("ask again with a global token that reads all services")
+        return replace(self, reason=reason, remedy=remedy)
 
 
 class FindingRow(ReportRecord, frozen=True, kw_only=True):

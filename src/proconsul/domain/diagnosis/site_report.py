@@ -17,7 +17,6 @@ from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import (
     health,
-    peering,
     services,
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
@@ -35,11 +34,6 @@ class ReportLimits(NamedTuple):
 
 MEMBER_LIMITS = ReportLimits(findings=100, down=1000, paths=2000, serving=20_000)
 BRANCH_LIMITS = ReportLimits(findings=40, down=64, paths=128, serving=512)
-
-
-def may_name_services(code: str) -> bool:
-    """Returns True if the reader of a peer's finding with this cause must be able to read all services."""
-    return cause_named(code, peering).may_name_services
 
 
 def concerned_site(named: str, sender: str, primary: str, known: Container[str]) -> str:

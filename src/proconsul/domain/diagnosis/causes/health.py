@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.enrolment import namesakes
@@ -44,7 +45,7 @@ _DEAD_GATEWAY = (
     routes.SITE_SILENT,
 )
 
-AUTHORITY_INVALID = Cause(
+AUTHORITY_INVALID = PlainCause(
     "authority-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -60,7 +61,7 @@ AUTHORITY_INVALID = Cause(
     ),
     follows_from=(routes.CLOCK_SKEW, routes.BRANCH_ROOT_EXPIRED),
 )
-BRANCH_OBSTACLE = Cause(
+BRANCH_OBSTACLE = PlainCause(
     "branch-obstacle",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -69,7 +70,7 @@ BRANCH_OBSTACLE = Cause(
     investigate("upgrade or stop the agent that the reason names, or restore the setting"),
     branch_may_report=True,
 )
-LEAF_INVALID = Cause(
+LEAF_INVALID = PlainCause(
     "leaf-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -79,7 +80,7 @@ LEAF_INVALID = Cause(
     follows_from=(AUTHORITY_INVALID,),
     branch_may_report=True,
 )
-MACHINE_COPY = Cause(
+MACHINE_COPY = PlainCause(
     "machine-copy",
     Component.MACHINE,
     Severity.WARNING,
@@ -87,7 +88,7 @@ MACHINE_COPY = Cause(
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
     branch_may_report=True,
 )
-MACHINE_NAMESAKE = Cause(
+MACHINE_NAMESAKE = PlainCause(
     "machine-namesake",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -95,7 +96,7 @@ MACHINE_NAMESAKE = Cause(
     " replacement.",
     run("", "machines", "revoke", "-keep-invitation", "-key", "{key}", "{datacenter}/{node}"),
 )
-MACHINE_SILENT = Cause(
+MACHINE_SILENT = PlainCause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -108,7 +109,7 @@ MACHINE_SILENT = Cause(
     same_node=True,
     branch_may_report=True,
 )
-MACHINE_LEFT = Cause(
+MACHINE_LEFT = PlainCause(
     "machine-left",
     Component.MACHINE,
     Severity.WARNING,
@@ -116,7 +117,7 @@ MACHINE_LEFT = Cause(
     provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
     branch_may_report=True,
 )
-MACHINE_LOCKED_OUT = Cause(
+MACHINE_LOCKED_OUT = PlainCause(
     "machine-locked-out",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -125,7 +126,7 @@ MACHINE_LOCKED_OUT = Cause(
     follows_from=(*routes.CUTS, AUTHORITY_INVALID),
     branch_may_report=True,
 )
-MACHINE_TOKEN = Cause(
+MACHINE_TOKEN = PlainCause(
     "machine-token",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -144,7 +145,7 @@ PROXY_TOKEN = Cause(
     (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
     branch_may_report=True,
 )
-MACHINE_GATEWAY = Cause(
+MACHINE_GATEWAY = PlainCause(
     "machine-gateway",
     Component.GATEWAY,
     Severity.CRITICAL,
@@ -153,7 +154,7 @@ MACHINE_GATEWAY = Cause(
     follows_from=(*_DEAD_GATEWAY, routes.NO_GATEWAY, routes.SERVERS_NOT_EXPOSED),
     branch_may_report=True,
 )
-GATEWAY_UNHEALTHY = Cause(
+GATEWAY_UNHEALTHY = PlainCause(
     "gateway-unhealthy",
     Component.GATEWAY,
     Severity.WARNING,
@@ -161,14 +162,14 @@ GATEWAY_UNHEALTHY = Cause(
     investigate("start its Envoy and its agent, or deregister it"),
     reported_as="unhealthy",
 )
-TWO_PRIMARIES = Cause(
+TWO_PRIMARIES = PlainCause(
     "two-primaries",
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "Two datacenters act as the primary, and the changes in one of them will be lost.",
     _AWAIT_EXCHANGE,
 )
-PRIMARY_DIFFERS = Cause(
+PRIMARY_DIFFERS = PlainCause(
     "primary-differs",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -176,7 +177,7 @@ PRIMARY_DIFFERS = Cause(
     _AWAIT_EXCHANGE,
     follows_from=(TWO_PRIMARIES,),
 )
-GATEWAYS_DIFFER = Cause(
+GATEWAYS_DIFFER = PlainCause(
     "gateways-differ",
     Component.GATEWAY,
     Severity.CRITICAL,
@@ -184,7 +185,7 @@ GATEWAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-ROOTS_DIFFER = Cause(
+ROOTS_DIFFER = PlainCause(
     "roots-differ",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -192,14 +193,14 @@ ROOTS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-REVOCATIONS_DIFFER = Cause(
+REVOCATIONS_DIFFER = PlainCause(
     "revocations-differ",
     Component.MACHINE,
     Severity.CRITICAL,
     "Two servers know different revocations or removals.",
     _AWAIT_EXCHANGE,
 )
-RELAYS_DIFFER = Cause(
+RELAYS_DIFFER = PlainCause(
     "relays-differ",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -207,7 +208,7 @@ RELAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-UNCHECKED = Cause(
+UNCHECKED = PlainCause(
     "not-checked",
     Component.DATACENTER,
     Severity.UNKNOWN,
@@ -216,14 +217,14 @@ UNCHECKED = Cause(
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
     branch_may_report=True,
 )
-SITE_UNREPORTED = Cause(
+SITE_UNREPORTED = PlainCause(
     "site-unreported",
     Component.DATACENTER,
     Severity.UNKNOWN,
     "A site does not report its findings, and no fault of its route is known.",
     investigate("replace the servers of {datacenter} with proconsul, or monitor them directly"),
 )
-RELEASE_OUTDATED = Cause(
+RELEASE_OUTDATED = PlainCause(
     "release-outdated",
     Component.DATACENTER,
     Severity.CRITICAL,
@@ -259,14 +260,14 @@ NAMESAKES = Cause(
         ),
     ),
 )
-PROMOTION_CONFLICTS = Cause(
+PROMOTION_CONFLICTS = PlainCause(
     "promotion-conflicts",
     Component.REPLICATION,
     Severity.NOTE,
     "Some rows differed from those of a new primary, and were saved.",
     investigate("review them with `proconsul federation conflicts`"),
 )
-INTENTION_DATACENTER = Cause(
+INTENTION_DATACENTER = PlainCause(
     "intention-datacenter",
     Component.INTENTIONS,
     Severity.WARNING,
@@ -275,7 +276,7 @@ INTENTION_DATACENTER = Cause(
     investigate("correct or delete these intentions, which `proconsul intention list` shows")
     + provided("the site is planned", investigate("invite it, which ends this warning")),
 )
-SINGLE_GATEWAY = Cause(
+SINGLE_GATEWAY = PlainCause(
     "single-gateway",
     Component.GATEWAY,
     Severity.NOTE,

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.findings import DATACENTER, NODE, Cause, Component, Severity
+from proconsul.domain.diagnosis.findings import (
+    DATACENTER,
+    NODE,
+    Component,
+    PlainCause,
+    Severity,
+)
 from proconsul.domain.federation.remedies import (
     NO_HELP,
     Action,
@@ -19,7 +25,7 @@ def _end_with(*arguments: str) -> Remedy:
     return provided("it should take calls again", (step,))
 
 
-NODE_MAINTENANCE = Cause(
+NODE_MAINTENANCE = PlainCause(
     "node-maintenance",
     Component.MACHINE,
     Severity.WARNING,
@@ -28,7 +34,7 @@ NODE_MAINTENANCE = Cause(
     is_planned=True,
     branch_may_report=True,
 )
-SERVICE_MAINTENANCE = Cause(
+SERVICE_MAINTENANCE = PlainCause(
     "service-maintenance",
     Component.SERVICES,
     Severity.WARNING,
@@ -37,7 +43,7 @@ SERVICE_MAINTENANCE = Cause(
     is_planned=True,
     branch_may_report=True,
 )
-DRAINED = Cause(
+DRAINED = PlainCause(
     "drained",
     Component.SERVICES,
     Severity.WARNING,
@@ -46,7 +52,7 @@ DRAINED = Cause(
     is_planned=True,
     branch_may_report=True,
 )
-STOPPING = Cause(
+STOPPING = PlainCause(
     "stopping",
     Component.PROXY,
     Severity.WARNING,

@@ -8,8 +8,8 @@ from __future__ import annotations
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -20,7 +20,7 @@ from proconsul.domain.federation.remedies import (
     run,
 )
 
-FAILS = Cause(
+FAILS = PlainCause(
     "replication",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -31,7 +31,7 @@ FAILS = Cause(
     follows_from=(*routes.CUTS, routes.ACL, storage.STALLED),
     branch_may_report=True,
 )
-FOREIGN_PRIMARY = Cause(
+FOREIGN_PRIMARY = PlainCause(
     "foreign-primary",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -45,7 +45,7 @@ FOREIGN_PRIMARY = Cause(
     ),
     reported_as="replication",
 )
-UNSUPPORTED_ROWS = Cause(
+UNSUPPORTED_ROWS = PlainCause(
     "unsupported-rows",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -56,7 +56,7 @@ UNSUPPORTED_ROWS = Cause(
     ),
     reported_as="replication",
 )
-TOKEN = Cause(
+TOKEN = PlainCause(
     "replication-token",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -67,7 +67,7 @@ TOKEN = Cause(
     ),
     reported_as="replication",
 )
-NOT_LEADER = Cause(
+NOT_LEADER = PlainCause(
     "not-leader",
     Component.REPLICATION,
     Severity.UNKNOWN,
@@ -75,7 +75,7 @@ NOT_LEADER = Cause(
     investigate("check that there is a leader that runs proconsul"),
     follows_from=(routes.NO_LEADER,),
 )
-KEYS_LAG = Cause(
+KEYS_LAG = PlainCause(
     "keys-lag",
     Component.REPLICATION,
     Severity.WARNING,
@@ -85,7 +85,7 @@ KEYS_LAG = Cause(
     ),
     follows_from=(*routes.CUTS, routes.OFFLINE),
 )
-KEYS_CONFLICT = Cause(
+KEYS_CONFLICT = PlainCause(
     "keys-conflict",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -98,7 +98,7 @@ KEYS_CONFLICT = Cause(
     ),
     branch_may_report=True,
 )
-KEYS_DIVERGED = Cause(
+KEYS_DIVERGED = PlainCause(
     "keys-diverged",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -111,7 +111,7 @@ KEYS_DIVERGED = Cause(
     ),
     branch_may_report=True,
 )
-KEYS_SUSPENDED = Cause(
+KEYS_SUSPENDED = PlainCause(
     "keys-suspended",
     Component.REPLICATION,
     Severity.CRITICAL,
@@ -121,7 +121,7 @@ KEYS_SUSPENDED = Cause(
         " run `proconsul config delete -kind shared-keys -name {name}`, and write that entry again"
     ),
 )
-KEYS_TOO_LARGE = Cause(
+KEYS_TOO_LARGE = PlainCause(
     "keys-too-large",
     Component.REPLICATION,
     Severity.CRITICAL,

@@ -9,13 +9,14 @@ from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
     investigate,
 )
 
-FAIL = Cause(
+FAIL = PlainCause(
     "snapshots-fail",
     Component.SNAPSHOTS,
     Severity.WARNING,
@@ -28,7 +29,7 @@ FAIL = Cause(
     is_upkeep=True,
     branch_may_report=True,
 )
-OVERDUE = Cause(
+OVERDUE = PlainCause(
     "snapshots-overdue",
     Component.SNAPSHOTS,
     Severity.WARNING,

@@ -8,8 +8,8 @@ from __future__ import annotations
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -23,7 +23,7 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.operator import incidents
 
-DISK_LOW = Cause(
+DISK_LOW = PlainCause(
     "disk-low",
     Component.SERVERS,
     Severity.WARNING,
@@ -33,7 +33,7 @@ DISK_LOW = Cause(
     is_upkeep=True,
     branch_may_report=True,
 )
-STALLED = Cause(
+STALLED = PlainCause(
     "server-stalled",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -44,7 +44,7 @@ STALLED = Cause(
     same_node=True,
     branch_may_report=True,
 )
-STATE_DIFFERS = Cause(
+STATE_DIFFERS = PlainCause(
     "state-differs",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -53,7 +53,7 @@ STATE_DIFFERS = Cause(
     investigate(f"follow {incidents.RUNBOOK}"),
     branch_may_report=True,
 )
-SERVER_AWAITED = Cause(
+SERVER_AWAITED = PlainCause(
     "server-awaited",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -61,7 +61,7 @@ SERVER_AWAITED = Cause(
     investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
     branch_may_report=True,
 )
-OTHER_CLUSTER = Cause(
+OTHER_CLUSTER = PlainCause(
     "other-cluster",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -71,7 +71,7 @@ OTHER_CLUSTER = Cause(
     ),
     branch_may_report=True,
 )
-OTHER_GENERATION = Cause(
+OTHER_GENERATION = PlainCause(
     "other-generation",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -79,7 +79,7 @@ OTHER_GENERATION = Cause(
     wait("the earlier generation sets its data aside once the later one has a leader"),
     branch_may_report=True,
 )
-DATA_SET_ASIDE = Cause(
+DATA_SET_ASIDE = PlainCause(
     "data-set-aside",
     Component.SERVERS,
     Severity.NOTE,
