@@ -30,9 +30,8 @@ def finding(server: Machine, cause: str) -> Any:
 
     def is_reported() -> Any:
         report = server.get("/v1/internal/federation-status")
-        found = {
-            row["Cause"]: row for row in findings_in(report, "health") if row["Severity"] in FAULTS
-        }
+        checks = (row for row in report["Findings"] if row["FoundBy"] == "health")
+        found = {row["Cause"]: row for row in checks if row["Severity"] in FAULTS}
         assert cause in found, server.status().output
         assert not report["Healthy"]
         assert found[cause]["Steps"]

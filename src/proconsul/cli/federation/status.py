@@ -313,7 +313,8 @@ def _members(row: ProbedRoute) -> Iterator[str]:
     ]
     lines = [columnize(cells)] if cells else []
     for server in row.probes_of(FoundBy.SERVER):
-        state = f"{server.failed_hop} failed" if server.failed_hop else "answers"
+        failure = row.failure_of(server)
+        state = f"{failure.hop} failed" if failure else "answers"
         place = f" at {server.address}" if server.address else ""
         lines.append(f"  server {server.node}{place}: {server.status}, {state}")
     said = "", row.failure.reason if row.failure else ""
@@ -328,8 +329,8 @@ def _members(row: ProbedRoute) -> Iterator[str]:
 def _gateway_state(route: ProbedRoute, gateway: Probe) -> str:
     if route.lacks_servers(gateway):
         return "leads to no server"
-    if gateway.failed_hop:
-        return f"{gateway.failed_hop} failed"
+    if failure := route.failure_of(gateway):
+        return f"{failure.hop} failed"
     return "works" if gateway.used else "answers, but is not used"
 
 

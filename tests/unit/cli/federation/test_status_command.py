@@ -79,7 +79,7 @@ REPORT: dict[str, Any] = {
         },
         {
             "Datacenter": "dc1", "FoundBy": "gateway", "Target": "10.2.0.2:8443", "IsDetail": True,
-            "Cause": "y", "Reason": "connection refused", "Remedy": "start it",
+            "Hop": "dial", "Cause": "y", "Reason": "connection refused", "Remedy": "start it",
         },
         {"Datacenter": "dc2", "FoundBy": "own-server", "Cause": "z", "Remedy": "renew it"},
     ],
