@@ -48,7 +48,6 @@ VERDICTS_IN_VIEWS = {
         "cli/mesh/why.py": 1,
         "diagnostics/overview/causes.py": 4,
         "host/status/site_services.py": 2,
-        "host/status/upstreams.py": 3,
     }.items()
 }
 """How many verdicts each of these views still reaches itself. Lower a number, but never raise or add one."""

@@ -1,34 +1,21 @@
-"""Diagnoses the upstreams of added services, with the causes of `mesh why`. There is no I/O here."""
+"""Shows the upstreams of added services as rows of `status`. There is no I/O here."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from statistics import multimode
 
-from msgspec.structs import replace
-
-from proconsul.client.models import ServiceEntry
-from proconsul.domain.catalog.types import CRITICAL
-from proconsul.domain.diagnosis.causes import calls, intentions, peering
 from proconsul.domain.diagnosis.causes.machine import UPSTREAM_NAME
-from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
-from proconsul.domain.error_decoder import is_error
-from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.domain.federation.remedies import at_centre, investigate
-from proconsul.domain.mesh.local_listeners import declared_port, is_outbound_only
-from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.domain.mesh.local_listeners import declared_port
 from proconsul.host.services import names, sidecar
-from proconsul.host.services.definition import DeclaredUpstream, Definition
-from proconsul.host.status.advice import explain_call
-from proconsul.host.status.links import cut_datacenters
+from proconsul.host.services.definition import DeclaredUpstream
 from proconsul.host.status.observations import (
     MachineObservations,
-    ObservedTarget,
     ObservedUpstream,
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
+from proconsul.host.upstream_findings import takes_calls, upstream_finding
 from proconsul.util.address import host_port
 
 
@@ -42,7 +29,7 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
                 yield StatusRow.unchecked(subject, observed.machine, route)
                 continue
             address = _addresses(upstream)
-            finding = _finding(observed, caller, upstream, route)
+            finding = upstream_finding(observed, caller, upstream, route)
             if not finding and (problem := service.name_problems.get(upstream)):
                 unit = sidecar.unit_of(caller.id)
                 finding = observed.machine.found(
@@ -76,104 +63,9 @@ def _addresses(upstream: DeclaredUpstream) -> str:
     return " or ".join(filter(None, addresses))
 
 
-def _finding(
-    observed: MachineObservations,
-    caller: Definition,
-    upstream: DeclaredUpstream,
-    route: ObservedUpstream,
-) -> Finding | None:
-    """Returns why no call can work, or None if some can."""
-    here = observed.machine.datacenter
-    usable = list(filter(_takes_calls, route.targets))
-    may_pass = route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable)
-    if usable and may_pass:
-        return None
-    # A branch sees no instances of a service that it may not call.
-    is_hidden = route.leaves_branch and not any(target.proxies for target in route.targets)
-    if usable or (is_hidden and not route.is_allowed):
-        values = {"source": with_datacenter(here if route.leaves_branch else "", caller.name)}
-        denied = intentions.DENIED.found(
-            "its calls are denied", service=upstream.name, values=values
-        )
-        return replace(denied, remedy=at_centre(denied.remedy)) if route.leaves_branch else denied
-    # With failover, a service need not run in every target, so its absence is the last explanation.
-    findings = (_without_instance(target, here) for target in route.targets)
-    finding = min(findings, key=lambda each: each.cause is calls.NOT_REGISTERED)
-    cut = sorted(cut_datacenters(observed.links, here))
-    if finding.cause is calls.NOT_REGISTERED and cut and not upstream.datacenter:
-        reason = f"{finding.reason}, and {' and '.join(cut)} cannot be asked"
-        return _cut_off(reason, here, cut)  # The failover to it may not have been replicated.
-    if finding.cause is calls.UNHEALTHY:
-        return replace(
-            finding, remedy=explain_call(observed.machine, caller, upstream) + finding.remedy
-        )
-    return finding
-
-
 def _reservation(route: ObservedUpstream) -> str:
     """Returns the end of the row if intentions may still refuse a call."""
-    peers = sorted({target.peer for target in route.targets if _takes_calls(target)})
+    peers = sorted({target.peer for target in route.targets if takes_calls(target)})
     if all(peers):
         return f", if the intentions of {' and '.join(peers)} allow it"
     return "" if route.is_allowed else ", but intentions deny some or all requests"
-
-
-def _takes_calls(target: ObservedTarget) -> bool:
-    """Returns True if a proxy is healthy. A peer's proxies are its gateways, so its instances count too."""
-    if isinstance(target.proxies, Unobserved) or not any(map(_is_healthy, target.proxies)):
-        return False
-    return not (target.peer and target.instances) or any(map(_is_healthy, target.instances))
-
-
-def _is_healthy(instance: ServiceEntry) -> bool:
-    if is_outbound_only(instance.service.meta):
-        return False
-    return all(check.status != CRITICAL for check in instance.checks)
-
-
-def _without_instance(target: ObservedTarget, here: str) -> Finding:
-    name = target.service
-    there = target.datacenter
-    proxies = target.proxies
-    if isinstance(proxies, Unobserved):
-        finding = _cut_off(proxies.error, here, [there])
-        if is_error(proxies.error, NoPathToDatacenterError):
-            check = investigate("check that {there} is the name of a datacenter", there=there)
-            return replace(finding, remedy=check + finding.remedy)
-        return finding
-    if target.peer:
-        cause = peering.NO_PEER_GATEWAY if proxies or target.instances else peering.NOT_IMPORTED
-        if target.instances and not any(map(_is_healthy, target.instances)):
-            cause = calls.UNHEALTHY_AT_PEER
-        return cause.found("no healthy instance is imported", peer=target.peer, service=name)
-    if proxies and all(is_outbound_only(proxy.service.meta) for proxy in proxies):
-        return calls.OUTBOUND_ONLY.found(f"{name} in {there} only makes calls")
-    if proxies:
-        planned = [_maintenance(proxy, target) for proxy in proxies]
-        if planned[0] and all(planned):
-            return planned[0]
-        return calls.UNHEALTHY.found(f"no instance of {name} in {there} is healthy")
-    if not target.instances:
-        return calls.NOT_REGISTERED.found(f"{name} is not registered in {there}", service=name)
-    cause = calls.EMPTY_SUBSET if target.has_subset else calls.NO_SIDECAR
-    return cause.found(f"{name} has no matching proxy in {there}")
-
-
-def _cut_off(reason: str, here: str, cut: Sequence[str]) -> Finding:
-    return calls.CUT_OFF.found(
-        reason, datacenter=cut[0], depends_on=tuple(cut), values={"home": here}
-    )
-
-
-def _maintenance(proxy: ServiceEntry, target: ObservedTarget) -> Finding | None:
-    node = proxy.node.node
-    instance = proxy.service.proxy.destination_service_id or proxy.service.id
-    behind = [
-        each for each in target.instances if (each.node.node, each.service.id) == (node, instance)
-    ]
-    check_ids = [check.check_id for each in (proxy, *behind) for check in each.checks]
-    if not (cause := maintenance_cause(check_ids, has_proxy=bool(proxy.service.kind))):
-        return None
-    return maintenance_finding(
-        cause, instance, datacenter=target.datacenter, node=node, service=target.service
-    )

@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
+from proconsul.diagnostics.client import SiteClient
+from proconsul.diagnostics.overview.live_matrix import LiveMatrix
 from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.federation.states import ServerReport
 from proconsul.federation.status import documents, reports
 from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, UnusableGateway
-from tests.support.probe_report_support import failure, probe, summary
+from proconsul.rpc import methods
+from proconsul.rpc.table import Method
+from proconsul.rpc.to_branch.reports import checked_report
+from proconsul.runtime.scope import TaskScope
+from tests.support.probe_report_support import Servers, failure, probe, summary, wall
+
+OLD_STATUS = {"Node": "s1", "PrimaryDatacenter": "dc1", "Datacenters": [{"Datacenter": "dc2"}]}
 
 
 def test_the_links_have_nothing_about_machines_or_replication() -> None:
@@ -53,10 +63,9 @@ def test_neither_release_takes_the_probe_report_of_the_other_for_its_own() -> No
     """Release 0.3.0 requires `Status`. A reader that cannot decode a report says that it cannot tell."""
     ours = documents.encoded(reports.ProbeReport(**summary(probe("dc2")), gateways={}))
     assert "Status" not in json.loads(ours.document)
-    status = {"Node": "s1", "PrimaryDatacenter": "dc1", "Datacenters": [{"Datacenter": "dc2"}]}
     for old, kind in (
-        ({"Status": status, "Gateways": {}}, reports.ProbeReport),
-        (status, reports.ProbeSummary),
+        ({"Status": OLD_STATUS, "Gateways": {}}, reports.ProbeReport),
+        (OLD_STATUS, reports.ProbeSummary),
     ):
         with pytest.raises(msgspec.ValidationError):
             msgspec.convert(old, prepared(kind))
@@ -70,3 +79,33 @@ def test_the_inspection_of_release_0_3_0_keeps_its_faults_and_its_warnings() -> 
     inspection = reports.Inspection(reports.Beliefs("dc2", "s1", "dc1"), True, rows, warnings=rows)
     severities = [finding.severity for finding in inspection.found()]
     assert severities == [Severity.CRITICAL] * 2 + [Severity.WARNING] * 2
+
+
+@pytest.mark.virtual_time
+async def test_the_matrix_cannot_tell_about_the_links_of_release_0_3_0() -> None:
+    servers = Servers("dc1", "dc2")
+
+    async def rpc(method: Method, request: Any) -> Any:
+        if method is methods.INTERNAL_FEDERATION_SURVEY and request.datacenter == "dc2":
+            return ServerReport(json.dumps({"Status": OLD_STATUS, "Gateways": {}}))
+        return await servers.rpc(method, request)
+
+    async with TaskScope("test") as scope:
+        _, matrix = await LiveMatrix(SiteClient(rpc, "secret", "dc1"), scope.spawn, wall).get(0, 0)
+    assert [(row.view, row.state) for row in matrix.datacenters] == [
+        ("live", "works"),
+        ("limited", "works"),
+    ]
+    assert [link.state for link in matrix.links] == ["works", "unknown"]
+    assert (matrix.state, matrix.causes) == ("unknown", [])
+    assert "same version" in matrix.links[1].problem.remedy
+
+
+def test_a_branch_with_many_probes_keeps_its_findings_and_names_itself_as_their_observer() -> None:
+    probed = [probe(f"dc{number}", "TLS", "certificate-expired") for number in range(20)]
+    fields = summary(*probed)
+    fields["findings"] = tuple(replace(row, seen_from="dc1") for row in fields["findings"])
+    sent = documents.encoded(reports.ProbeReport(**fields, gateways={}))
+    report = documents.decoded(checked_report(methods.INTERNAL_FEDERATION_SURVEY, sent, "shop"))
+    assert all(route.failure for route in report.routes.values())
+    assert {(row.seen_from, row.depends_on) for row in report.findings} == {("shop", ())}
