@@ -78,7 +78,11 @@ def test_a_detour_is_predicted_and_then_a_warning_that_names_the_link(
         federation.add_datacenter(name, **{node: "server,gateway"})
     call_from_dc2_to_dc3(federation)
     t1 = federation["t1"]
-    for command in ("status", "matrix", "what-if dc1"):
+    status = t1.get("/v1/internal/federation-status")
+    assert not any(
+        [status["Relays"], status["Spokes"], *(row["Via"] for row in status["Datacenters"])]
+    )
+    for command in ("matrix", "what-if dc1"):
         assert not re.search(
             '"Via"|Relays|Spokes', t1.try_run(f"federation {command} -format json").output
         )
