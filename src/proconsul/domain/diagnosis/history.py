@@ -6,7 +6,8 @@ whole Unix seconds. There is no I/O here, and Consul has none of these types.
 
 from __future__ import annotations
 
-from collections import Counter
+import heapq
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
@@ -208,39 +209,49 @@ def trim(history: SiteHistory) -> SiteHistory:
         till 299 times, and scanner once     the two oldest of till become one; scanner stays
         300 services, once each              the oldest is dropped, and `complete_from_s` is its end
     """
-    pools: dict[str, dict[tuple[str, str], list[Episode]]] = {}
+    pools: dict[str, list[Episode]] = {}
     for episode in history.episodes:
-        pools.setdefault(episode.pool, {}).setdefault(episode.subject, []).append(episode)
-    complete_from_s = history.complete_from_s
-    for pool, count in Counter(episode.pool for episode in history.episodes).items():
-        subjects = pools[pool]
-        for _ in range(count - EPISODES_MAX):
-            largest = max(subjects.values(), key=len)
-            if len(largest) > 1:
-                worst = min(largest[:2], key=lambda row: row.severity.rank)
-                summary = replace(worst, began_s=largest[0].began_s, is_summary=True)
-                largest[:2] = [_spanning(_spanning(summary, largest[0]), largest[1])]
-            else:
-                (oldest,) = min(subjects.values(), key=lambda rows: rows[0].until_s)
-                del subjects[oldest.subject]
-                if not oldest.is_account:  # A branch must not erase what we have observed.
-                    complete_from_s = max(complete_from_s, oldest.until_s)
-                else:
-                    history = _without_period(history, oldest)
-    kept = (row for subjects in pools.values() for rows in subjects.values() for row in rows)
+        pools.setdefault(episode.pool, []).append(episode)
+    kept: list[Episode] = []
+    dropped: list[Episode] = []
+    for pool in pools.values():
+        rows = _summarised(pool)
+        if len(rows) > EPISODES_MAX:
+            rows.sort(key=lambda row: row.until_s)
+        dropped += rows[:-EPISODES_MAX]
+        kept += rows[-EPISODES_MAX:]
+    # A branch must not erase what we have observed, so its account makes only its own time unknown.
+    ends = (row.until_s for row in dropped if not row.is_account)
+    observed = _without(history.observed, [(e.began_s, e.until_s) for e in dropped if e.is_account])
     return SiteHistory(
-        history.name, history.observed[-PERIODS_MAX:], join_episodes(kept), complete_from_s
+        history.name,
+        observed[-PERIODS_MAX:],
+        join_episodes(kept),
+        max([history.complete_from_s, *ends]),
     )
 
 
-def _without_period(history: SiteHistory, episode: Episode) -> SiteHistory:
-    """Returns the history in which the time of the episode is unknown."""
-    observed = (
-        part
-        for period in history.observed
-        for part in gaps([(episode.began_s, episode.until_s)], *period)
-    )
-    return replace(history, observed=tuple(observed))
+def _summarised(pool: Sequence[Episode]) -> list[Episode]:
+    """Combines episodes until the pool is within its limit, or each subject has only one."""
+    subjects: dict[tuple[str, str], deque[Episode]] = {}
+    for episode in pool:
+        subjects.setdefault(episode.subject, deque()).append(episode)
+    largest = sorted((-len(rows), order, rows) for order, rows in enumerate(subjects.values()))
+    for _ in range(len(pool) - max(EPISODES_MAX, len(subjects))):
+        _, order, rows = largest[0]
+        first = rows.popleft()
+        worst = min(first, rows[0], key=lambda row: row.severity.rank)
+        summary = replace(worst, began_s=first.began_s, is_summary=True)
+        rows[0] = _spanning(_spanning(summary, first), rows[0])
+        heapq.heapreplace(largest, (-len(rows), order, rows))
+    return [row for rows in subjects.values() for row in rows]
+
+
+def _without(observed: tuple[Period, ...], unknown: Sequence[Period]) -> tuple[Period, ...]:
+    if not (observed and unknown):
+        return observed
+    whole = observed[0][0], observed[-1][1]
+    return tuple(gaps(sorted([*gaps(observed, *whole), *unknown]), *whole))
 
 
 def gaps(periods: Sequence[Period], since_s: int, until_s: int) -> list[Period]:

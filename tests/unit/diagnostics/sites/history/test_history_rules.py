@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -82,6 +83,17 @@ def test_invented_services_evict_no_other_finding_and_the_evicted_time_is_unknow
     kept = h.trim(shop(SILENT, *(down(f"s{at}", at, at + 1) for at in range(h.EPISODES_MAX + 50))))
     assert SILENT in kept.episodes
     assert h.known_periods(kept) == [(50, 10**7)]
+
+
+@pytest.mark.parametrize("is_account", [False, True])
+def test_the_time_for_trimming_does_not_grow_with_the_square_of_the_episodes(
+    is_account: bool,
+) -> None:
+    rows = (down(f"s{at % 8000}", 2 * at, 2 * at + 1) for at in range(16_000))
+    history = shop(*(replace(row, is_account=is_account) for row in rows))
+    started = time.process_time()
+    assert len(h.trim(history).episodes) == h.EPISODES_MAX
+    assert time.process_time() - started < 1
 
 
 async def test_a_hostile_branch_writes_only_into_its_own_gap_and_evicts_only_its_account() -> None:
