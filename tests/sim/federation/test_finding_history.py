@@ -9,10 +9,11 @@ import pytest
 
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
 from proconsul.rpc import methods
-from proconsul.util.clock import parse_rfc3339
+from proconsul.util.clock import parse_rfc3339, rfc3339
 from tests.sim.federation.layouts import (
     client_in_secondary,
     only_primary,
+    outbound_sites,
     starts_from,
     three_servers,
     two_datacenters,
@@ -20,6 +21,7 @@ from tests.sim.federation.layouts import (
 from tests.sim.federation.test_site_findings import token_with, two_shops
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 
 HISTORY = "/v1/internal/federation/history"
@@ -211,3 +213,68 @@ def test_a_finding_about_an_unknown_peer_needs_peering_read(federation: Federati
     for path in (HISTORY, "/v1/internal/federation/findings"):
         shown = json.dumps(s1.get(path, token))
         assert ("unknown-peer" in shown, "acme" in shown) == (True, False)
+
+
+def large_hub_with_shop(federation: Federation) -> None:
+    """Each of the hub's servers has a gateway, so the shop stays connected when one of them is lost."""
+    machines = dict.fromkeys(("s1", "s2", "s3"), "server,gateway")
+    federation.add_datacenter("dc1", **machines)
+    _, c2 = federation.add_outbound_only("dc2", "-branch", t1="server,gateway", c2="client")
+    AddedService(c2, "till")
+    federation.add_branch("dc3", u1="server,gateway")
+
+
+def now_s(machine: Machine) -> int:
+    return int(parse_rfc3339(machine.get(HISTORY)["Until"]))
+
+
+def unknown_s(machine: Machine, site: str, since_s: int, length_s: int) -> float:
+    """Returns for how many seconds of this period nobody has observed the site."""
+    query = f"since={rfc3339(since_s)}&until={rfc3339(since_s + length_s)}"
+    return sum(map(seconds, history(machine, site, query)["Unknown"]))
+
+
+@pytest.mark.slow
+@starts_from(large_hub_with_shop)
+def test_a_new_leader_of_the_hub_loses_no_outage_and_invents_no_observation(
+    federation: Federation,
+) -> None:
+    federation.sleep(60)
+    leader = federation[entries(federation["s1"], "dc1", "leader")[-1]["Node"]]
+    lost_s = now_s(leader)
+    for machine in (leader, federation["u1"]):
+        machine.power_off()
+    federation["c2"].stop("till")
+    federation.sleep(60)
+    federation["c2"].start("till")
+    federation["u1"].power_on()
+    federation.sleep(90)
+    for server in (machine for machine in federation.of("dc1") if machine is not leader):
+        (till,) = entries(server, "dc2", "service-unhealthy")
+        assert (till["End"], 45 <= seconds(till) <= 75) == ("ended", True)
+        assert unknown_s(server, "dc2", lost_s - 40, 160) == 0, "its account fills the gap"
+        assert unknown_s(server, "dc3", lost_s + 1, 59) == 59, "it was off"
+        assert unknown_s(server, "dc3", lost_s + 120, 20) == 0
+        assert unknown_s(server, "dc1", lost_s + 1, 1) == 1, "the hub had no leader"
+
+
+@pytest.mark.slow
+@starts_from(outbound_sites)
+def test_after_a_forced_promotion_the_time_of_the_lost_primary_is_unknown(
+    federation: Federation,
+) -> None:
+    (v1,) = federation.add_datacenter("dc4", v1="server,gateway")
+    federation.set_relays("dc1", "dc4")
+    federation.sleep(40)
+    lost_s = now_s(v1)
+    for name in ("s1", "u1"):
+        federation[name].power_off()
+    federation.sleep(60)
+    federation.promote("dc4", force=True)
+    federation["u1"].power_on()
+    federation.sleep(120)
+    assert "forced" in entries(v1, "dc4", "promotion")[0]["Reason"]
+    assert unknown_s(v1, "dc1", lost_s - 30, 200) == 200, "its record was lost with it"
+    assert unknown_s(v1, "dc3", lost_s + 1, 59) == 59, "it was off"
+    assert unknown_s(v1, "dc3", lost_s + 150, 20) == 0
+    assert unknown_s(v1, "dc2", lost_s - 30, 200) == 0, "its account fills the gap"
