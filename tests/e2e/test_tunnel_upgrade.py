@@ -113,3 +113,28 @@ def test_sites_upgrade_before_the_hub_after_it_and_after_an_absence(
         for step in steps:
             step(away, hub, [*PORTS])
         hub.until("proconsul federation status")
+
+
+def test_a_relay_that_has_recorded_the_addresses_of_its_sites_can_be_downgraded(
+    tmp_path: Path,
+) -> None:
+    """Release 0.3.0 applies the record from the log, keeps it, and restores a snapshot with it."""
+    has_record = "proconsul snapshot save hub.snap && tar xzOf hub.snap | grep -ac known-addresses"
+
+    def restart(build: object) -> None:
+        hub.stop("agent", signal="TERM")
+        hub.run(f"BUILD={build}")
+        hub.start("agent")
+        hub.until(WRITE + "shop")
+        hub.until("proconsul federation status")
+
+    with nat_sites(tmp_path, "shop", build=extract_previous(tmp_path)) as (hub, (shop,)):
+        shop.join(hub, "-branch -outbound-only")
+        previous = hub.run("echo $BUILD").strip()
+        restart("")
+        hub.until(has_record)
+        restart(previous)
+        hub.run(has_record)
+        hub.run("proconsul snapshot restore hub.snap")
+        hub.until(WRITE + "shop")
+        restart("")

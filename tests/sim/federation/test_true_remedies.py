@@ -166,3 +166,24 @@ def test_the_console_gets_the_name_of_the_shop_that_is_cut_off(
     federation.sleep(30)
     causes = federation["s1"].get("/v1/internal/federation/matrix")["Causes"]
     assert {cause["Problem"]["Datacenter"] for cause in causes} == {"dc2"}
+
+
+@starts_from(two_shops)
+def test_a_shop_that_knows_a_dns_name_is_not_said_to_lack_the_new_address(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    federation.network.names["hub.example"] = s1.public_address
+    words = s1.units["gateway"]
+    words[words.index("-wan-address") + 1] = "hub.example:8443"
+    s1.restart("gateway")
+    federation.sleep(90)
+    assert s1.status()
+    federation["t1"].power_off()
+    s1.move_gateway()  # It registers its IP address again.
+    federation.network.names["hub.example"] = s1.public_address
+    federation.sleep(90)
+    output = s1.status().output
+    assert ("(site-silent)" in output, "relay-moved" in output) == (True, False)
+    federation["t1"].power_on()
+    federation.until(s1.status)

@@ -79,6 +79,8 @@ class Network:
         self.disks = Disks()
         self.hosts: dict[str, Host] = {}
         """By private and by public IP address."""
+        self.names = {"localhost": "127.0.0.1"}
+        """The records in DNS."""
         self.cuts: set[tuple[Host, Host]] = set()
         """Datagrams from the first to the second host are lost, and connections that it dials stall."""
         self.nats: dict[str, Nat] = {}
@@ -148,7 +150,7 @@ class Host:
         return (ip == self.address and self.has_address) or ip == "0.0.0.0" or ip.startswith("127.")
 
     def resolve(self, name: str, port: int | None, *_: Any, **__: Any) -> list[Any]:
-        if not is_ip(ip := "127.0.0.1" if name == "localhost" else name):
+        if not is_ip(ip := self.network.names.get(name, name)):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port or 0))]
 

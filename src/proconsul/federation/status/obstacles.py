@@ -19,7 +19,7 @@ from proconsul.domain.federation.states import addresses, exposed, usable
 from proconsul.pki.certificates import facts_of
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, is_ip, parse_host_port
 from proconsul.util.clock import rfc3339
 from proconsul.util.listing import some_names
 from proconsul.util.printable import plain_name
@@ -45,7 +45,10 @@ class TunnelObstacles:
         return Subsystem([], leader_routines={"known-addresses": self._keep_record})
 
     def relay_moved(self, site: str) -> Finding | None:
-        """Returns a finding if the site knows none of our working gateways, and has no other relay."""
+        """Returns a finding if the site knows none of our working gateways, and has no other relay.
+
+        A site that knows a DNS name gets none, because that name may lead to the new address.
+        """
         context = self._context
         here = context.datacenter
         if context.membership.roles.topology.relays != (here,):
@@ -55,6 +58,8 @@ class TunnelObstacles:
         by_site = self._stored()
         known = by_site.get(site)
         if not (present and known) or set(known) & set(present):
+            return None
+        if not all(is_ip(parse_host_port(address)[0]) for address in known):
             return None
         sites = sorted(name for name, others in by_site.items() if others == known)
         former = " and ".join(map(plain_name, known))
