@@ -35,6 +35,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.config_entries.kinds import PROXY_DEFAULTS
 from proconsul.federation.status.documents import disk_of
+from proconsul.federation.status.faults import clock_skew
 from proconsul.mesh.edge.inspection.endpoints import published_backends
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
@@ -45,12 +46,17 @@ from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
+from proconsul.util.throttle import TokenBucket
 
 WAIT_S = 900.0
 """How long a call blocks while nothing changes."""
 LOOK_S = 2.0
 CPU_SHARE_MAX = 0.05
 """A large catalog is summarised less often."""
+FOLLOWED_MS_PER_S = 5
+"""The processor time for summaries that only followers wait for. It is half a percent of a core."""
+FOLLOWED_BURST_MS = 3000
+"""After a quiet time, so much may be spent without delay, so that a rare change is seen promptly."""
 INSPECTION_S = 30.0
 MACHINES_PER_S_MAX = 2.0
 """An inspection costs each machine a TLS handshake, so a large datacenter is inspected less often."""
@@ -76,6 +82,7 @@ class OwnSite:
             context.config.identity, context.store.connect, lambda: context.is_branch
         )
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
+        self._budget = TokenBucket(FOLLOWED_MS_PER_S, FOLLOWED_BURST_MS)
         self._summary = SiteReport()
         self._summarised: object = None
         """The versions of the data from which `_summary` was made."""
@@ -100,25 +107,36 @@ class OwnSite:
 
     async def report(self, request: SiteReportRequest) -> SiteReport:
         """Returns the report once its index differs from the request's, or else after `WAIT_S` seconds."""
-        deadline = self._clock() + WAIT_S
+        asked_at = self._clock()
+        deadline = asked_at + WAIT_S
         while True:
-            report = await self._current(request)
+            report = await self._current(request, asked_at)
             if report.index != request.min_query_index or self._clock() >= deadline:
                 return report
             await asyncio.sleep(LOOK_S)
 
-    async def _current(self, request: SiteReportRequest) -> SiteReport:
+    async def _current(self, request: SiteReportRequest, asked_at: float) -> SiteReport:
         context = self._context
         findings = await (self._site_upkeep if request.only_services else self._findings(request))
+        findings = (*self._clock_skew(request, asked_at), *findings)
         leader = self._parts.routes.leader()
         report = replace(
-            await self._services,
+            await self._current_services(request),
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
             about_others=tuple(filter(self._is_of_other_site, findings)),
             default_allow=context.config.acl.allows_by_default,
             leader=leader.node if leader else "",
         )
         return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
+
+    def _clock_skew(self, request: SiteReportRequest, asked_at: float) -> Iterator[FindingRow]:
+        """If all clocks of a site are wrong, only the comparison with its follower shows that."""
+        context = self._context
+        node = context.config.identity.node_name
+        ahead_s = context.unix_ns() / 1e9 - (request.unix_s + self._clock() - asked_at)
+        skew = clock_skew(request.follower, (context.datacenter, node), ahead_s)
+        if request.unix_s and skew:
+            yield replace(FindingRow.of(skew), node=node)
 
     def _is_of_other_site(self, row: FindingRow) -> bool:
         return row.datacenter not in ("", self._context.datacenter)
@@ -137,8 +155,15 @@ class OwnSite:
             finding = health.UNCHECKED.found(reason, datacenter=self._context.datacenter)
             return (FindingRow.of(finding),)
 
-    async def _summarise(self) -> SiteReport:
+    async def _current_services(self, request: SiteReportRequest) -> SiteReport:
         """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""
+        if not request.min_query_index or self._budget.take(self._clock(), 0):
+            await self._services
+        if self._parts.routes.heard_from_leader():
+            return self._summary
+        return replace(self._summary, serving=None)
+
+    async def _summarise(self) -> None:
         context = self._context
         store = context.store
         ranking = store.metadata.get(RANKING).value or []
@@ -162,12 +187,10 @@ class OwnSite:
             self._summary = await compute(lambda: summarise_services(facts, default_allows=allows))
             self._summarised = versions
             spent_s = self._clock() - started
+            self._budget.overdraw(self._clock(), round(spent_s * 1000))
             self._services.fresh_s = (
                 spent_s / CPU_SHARE_MAX if spent_s > LOOK_S * CPU_SHARE_MAX else 0.0
             )
-        if self._parts.routes.heard_from_leader():
-            return self._summary
-        return replace(self._summary, serving=None)
 
     def _catalogs(self) -> list[CatalogQueries]:
         """Returns our own catalog, and those that were imported from peers."""

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Collection
 from typing import NamedTuple
 
+from proconsul.diagnostics.sites.history.recording import CLOCK_STEP_S_MAX
 from proconsul.diagnostics.sites.own_site import WAIT_S, OwnSite
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.base import decode, encode
@@ -31,6 +32,7 @@ PAUSE_S = 2.0
 """The least time between two reports of one site."""
 RETRY_S_MAX = 60.0
 REFUSED_RETRY_S = 600.0
+REVIEW_S = 15.0
 
 
 class NoReport(NamedTuple):
@@ -80,26 +82,30 @@ class SiteWatch:
         """Keeps one task for each wanted site until it is cancelled."""
         tasks: dict[str, asyncio.Task[None]] = {}
         self._latest.clear()
+        started_s = self._started_s()
         async with TaskScope("sites") as scope:
             while True:
+                # The waiting calls carry our time, so they are repeated after a step of our clock.
+                if has_stepped := abs(self._started_s() - started_s) > CLOCK_STEP_S_MAX:
+                    started_s = self._started_s()
                 since = self._clock() - FOLLOW_S
                 self._wanted_at = {name: at for name, at in self._wanted_at.items() if at > since}
                 for name, task in list(tasks.items()):
-                    if name not in self._wanted_at or task.done():
+                    if name not in self._wanted_at or task.done() or has_stepped:
                         tasks.pop(name).cancel()
                         self._latest.pop(name, None)
                 for name in self._wanted_at.keys() - tasks.keys():
                     tasks[name] = scope.spawn(name, self._follow(name))
-                await self._wanted.wait(RETRY_S_MAX if tasks else None)
+                await self._wanted.wait(REVIEW_S if tasks else None)
 
     async def _follow(self, name: str) -> None:
         retries = Backoff(PAUSE_S, RETRY_S_MAX)
         index = 0
         try:
             while True:
-                result = await self._read(name, SiteReportRequest(min_query_index=index))
+                result = await self._read(name, self._following(name, index))
                 if index and isinstance(result, NoReport):  # Only that connection may have ended.
-                    result = await self._read(name, SiteReportRequest())
+                    result = await self._read(name, self._following(name, 0))
                 self._latest[name] = result
                 self._arrived.fire()
                 if isinstance(result, SiteReport):
@@ -112,6 +118,17 @@ class SiteWatch:
                     await self._pause(name, REFUSED_RETRY_S if lacks_method else retries.fail())
         finally:
             self._latest.pop(name, None)
+
+    def _following(self, name: str, index: int) -> SiteReportRequest:
+        context = self._parts.context
+        if name == context.datacenter:
+            return SiteReportRequest(index)
+        follower = context.datacenter, context.config.identity.node_name
+        return SiteReportRequest(index, follower=follower, unix_s=context.unix_ns() / 1e9)
+
+    def _started_s(self) -> float:
+        """Returns the Unix time at which the monotonic clock was 0. It changes if our clock is set."""
+        return self._parts.context.unix_ns() / 1e9 - self._clock()
 
     async def _pause(self, name: str, pause_s: float) -> None:
         """Waits until the next attempt is due, or until the site has been away and has returned."""

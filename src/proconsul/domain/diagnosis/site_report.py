@@ -90,6 +90,10 @@ class SiteReportRequest(GoStruct, frozen=True):
     """Skips the inspection of the machines. The report then has only the findings in `UPKEEP`."""
     only_server: bool = False
     """Asks for the findings that only this server can make. Servers of the same datacenter set it."""
+    follower: tuple[str, str] = ("", "")
+    """The datacenter and the node of a server that follows the site."""
+    unix_s: float = 0.0
+    """The time of the `follower`, if there is one. The site reports if its own clock differs."""
 
 
 class SiteReport(GoStruct, frozen=True):
