@@ -1,5 +1,6 @@
 # Alerts for Prometheus. Add this file to `rule_files`.
 # The first group covers all sites, and needs only the job of `proconsul mesh scrape-config -findings`.
+# Its alerts leave out the consequences of a fault (`follows_from`), except for services that are down.
 # The second group is for the servers that you also scrape at /v1/agent/metrics?format=prometheus.
 # Names of gauges have the host's name after "consul_" unless `disable_hostname` is set: the rules take both.
 # tests/e2e/test_alerts.py holds them against a healthy and a broken federation.
@@ -17,9 +18,9 @@ groups:
       - alert: ConsulSiteSilent
         expr: >-
           max by (site) (
-            proconsul_finding{severity="critical", cause!~"service-down|service-missing"}
+            proconsul_finding{follows_from="", severity="critical", cause!~"service-down|service-missing"}
               and on (site) proconsul_site_up == 0
-            or proconsul_finding{cause="site-silent"}
+            or proconsul_finding{follows_from="", cause="site-silent"}
           )
         for: 2m
         labels: {severity: critical}
@@ -30,7 +31,7 @@ groups:
       - alert: ConsulSiteFault
         expr: >-
           max by (site, cause) (
-            proconsul_finding{severity=~"critical|unknown", cause!~"service-down|service-missing|site-silent"}
+            proconsul_finding{follows_from="", severity=~"critical|unknown", cause!~"service-down|service-missing|site-silent"}
               unless (proconsul_finding{severity="critical"} and on (site) proconsul_site_up == 0)
           )
         for: 5m
@@ -40,7 +41,7 @@ groups:
           action: "Run `proconsul federation status {{ $labels.site }}`. It has the reason and the remedy."
 
       - alert: ConsulSiteWarning
-        expr: max by (site, cause, service) (proconsul_finding{severity="warning"})
+        expr: max by (site, cause, service) (proconsul_finding{follows_from="", severity="warning"})
         for: 15m
         labels: {severity: warning}
         annotations:

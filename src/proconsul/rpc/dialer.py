@@ -66,7 +66,9 @@ class HopError(ProconsulError):
 
     def __init__(self, hop: DialStage, datacenter: str, message: str, gateway: str = "") -> None:
         via = f" via gateway {gateway}" if gateway else ""
-        super().__init__(f"{hop.value} failed towards datacenter {datacenter!r}{via}: {message}")
+        has_route = hop not in (DialStage.UNKNOWN_DATACENTER, DialStage.NO_GATEWAY)
+        step = hop.value if has_route else "routing"
+        super().__init__(f"{step} failed towards datacenter {datacenter!r}{via}: {message}")
         self.hop = hop
         self.datacenter = datacenter
         self.gateway = gateway

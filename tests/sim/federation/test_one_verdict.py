@@ -57,6 +57,8 @@ def test_no_shop_is_blamed_or_given_up_while_the_gateway_of_the_hub_is_down(
     hub.stop("gateway")
     federation.sleep(SETTLE_S)
     assert hub.status().output.count(" 1 unknown ") == 2
+    error = hub.try_run("catalog nodes -datacenter dc3").output
+    assert "routing failed towards datacenter 'dc3': no mesh gateway" in error
     for site in ("dc2", "dc3"):
         output = hub.try_run(f"federation status {site}").output
         assert "systemctl restart proconsul-gateway" in output
@@ -101,3 +103,25 @@ def test_a_till_that_is_switched_off_does_not_get_its_shop_probed_all_night(
         till.power_off()
         assert 0 < bytes_per_s() < 1.5 * usual
     assert "machine-silent" in federation["s1"].run("federation history dc3")
+
+
+@starts_from(hub_with_two_shops)
+def test_a_box_in_the_post_is_not_listed_as_a_branch(federation: Federation) -> None:
+    federation.invite("dc4", "-branch")
+    for command in ("federation status", "federation status -matrix"):
+        assert "spokes: none; branches: dc2, dc3\n" in federation["s1"].run(command)
+
+
+@pytest.mark.slow
+@starts_from(hub_with_two_shops)
+def test_alerts_follow_the_clock_of_the_hub_itself(federation: Federation) -> None:
+    def is_alerted() -> bool:
+        federation.sleep(SETTLE_S / 2)
+        return b"clock-skew" in hub.http("GET", "/v1/internal/federation/metrics").body
+
+    hub = federation["s1"]
+    assert not is_alerted()
+    hub.clock_offset_s = 45
+    assert is_alerted()
+    hub.clock_offset_s = 0
+    assert not is_alerted()

@@ -45,7 +45,7 @@ def scraped(machine: Machine, token: str | None = None) -> set[str]:
     assert any(line.startswith("proconsul_site_up") for line in lines)
     found = set()
     for line in lines:
-        values = " ".join(filter(None, re.findall(r'="([^"]*)"', line)))
+        values = " ".join(filter(None, re.findall(r'(?<!follows_from)="([^"]*)"', line)))
         if line.startswith("proconsul_finding"):
             found.add(values)
         elif line.endswith("} 0"):

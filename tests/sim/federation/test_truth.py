@@ -12,14 +12,13 @@ import pytest
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.known_faults import FAULTS, Fault, Gap, four_sites
-from tests.support.simulation.views import UNRANKED, Verdict, dial_error, unknown_commands, verdicts
+from tests.support.simulation.views import Verdict, dial_error, unknown_commands, verdicts
 
 SETTLE_S = 60
 """After this time, the views must have noticed a fault or its end."""
 SYNONYMS = {"server-down": "server-unreachable"}
 """A dead server has one name in its own datacenter and another one outside, with the same remedy."""
 HELPFUL_ERROR = r"`proconsul (federation )?status|its disk is full"
-IN_CI = ("shop agent", "shop service", "branch disk", "member outbound link", "hub gateway")
 OF_HUB_GATEWAY = ("hub gateway", "hub token")
 PAIRS = random.Random(86).sample(
     [pair for pair in combinations(FAULTS, 2) if FAULTS[pair[0]].site != FAULTS[pair[1]].site], 24
@@ -40,10 +39,11 @@ def untruths(fault: Fault, views: dict[str, Verdict]) -> Iterator[str]:
     """Yields each way in which a view differs from the truth about a single fault."""
     for view, verdict in views.items():
         said = Gap(verdict.is_red, causes_in(verdict))
-        is_alone = view in UNRANKED or said.causes == {fault.cause}
+        is_alone = (verdict.remedies or len(verdict.roots)) == 1
         is_true = verdict.is_red and names(verdict, fault) and is_alone
         if not (said == fault.gaps[view] if view in fault.gaps else is_true):
             yield f"{view} is {'red' if verdict.is_red else 'green'} with {sorted(verdict.roots)}"
+            yield verdict.text
         yield from (f"{view} advises `{line}`" for line in unknown_commands(verdict.text))
     if fault.remedy not in views["federation status SITE"].text:
         yield f"the remedy lacks {fault.remedy!r}: {views['federation status SITE'].text}"
@@ -79,15 +79,7 @@ def check_alone(federation: Federation, name: str) -> None:
 
 
 @pytest.mark.slow
-@starts_from(four_sites)
-def test_all_views_follow_one_fault_after_another(federation: Federation) -> None:
-    assert_all_green(federation, ["dc1"])
-    for name in IN_CI:
-        check_alone(federation, name)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("name", [name for name in FAULTS if name not in IN_CI])
+@pytest.mark.parametrize("name", FAULTS)
 @starts_from(four_sites)
 def test_all_views_name_the_fault_until_it_ends(federation: Federation, name: str) -> None:
     check_alone(federation, name)
@@ -110,7 +102,8 @@ def test_a_fault_does_not_hide_one_at_another_site(
         f"{view} lacks {fault.cause} at {fault.site}: {sorted(verdict.roots)}"
         for view, verdict in verdicts(federation["s1"], sites).items()
         for fault in visible
-        if view not in fault.gaps and not (verdict.is_red and names(verdict, fault))
+        if fault.cause in fault.gaps.get(view, Gap(is_red=True, causes={fault.cause})).causes
+        if not (verdict.is_red and names(verdict, fault))
     ]
     # A known gap: all wrong clocks count as one fault, so the second appears as a consequence of the first.
     has_gap = all(fault.cause == "clock-skew" for fault in faults)

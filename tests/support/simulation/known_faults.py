@@ -112,8 +112,7 @@ def _set(node: str, attribute: str, value: object, cause: str, remedy: str) -> F
 
 
 def _full_disk(node: str) -> Fault:
-    fault = _set(node, "is_disk_full", True, "disk-low", f"{node}, free space")
-    return replace(fault, gaps={MATRIX: Gap(is_red=True, causes={"disk-low", "server-stalled"})})
+    return _set(node, "is_disk_full", True, "disk-low", f"{node}, free space")
 
 
 def _wrong_clock(node: str) -> Fault:
@@ -149,8 +148,12 @@ def _deleted_gateway_token(node: str) -> Fault:
     return Fault(_site_of(node), "gateway-token", begin, end, remedy)
 
 
+def _repeated_by_upstream(fault: Fault, *causes: str) -> Fault:
+    """In `status`, the row of the office's upstream has a remedy of its own for the dead till."""
+    return replace(fault, gaps={"status": Gap(is_red=True, causes={fault.cause, *causes})})
+
+
 MATRIX = "federation status -matrix"
-_GREEN = Gap(is_red=False, causes=set())
 _AGENT = "run `systemctl restart proconsul`"
 _GATEWAY = "run `systemctl restart proconsul-gateway`"
 
@@ -160,10 +163,8 @@ def _faults() -> Iterator[tuple[str, Fault]]:
     yield from ((name, replace(fault, stops_till=True)) for name, fault in _of_outbound_only())
     yield "shop agent", _stopped("t1", "agent", "remote-servers-unreachable")
     # The simulated gateway still lets `connect dial` through to an instance in maintenance.
-    yield (
-        "shop maintenance",
-        _in_maintenance("c2", "service-down", "end the maintenance of till on c2"),
-    )
+    maintenance = _in_maintenance("c2", "service-down", "end the maintenance of till on c2")
+    yield "shop maintenance", _repeated_by_upstream(maintenance, "node-maintenance")
     yield from _of_branch()
     yield from _of_member()
 
@@ -181,11 +182,10 @@ def _of_outbound_only() -> Iterator[tuple[str, Fault]]:
     yield "shop gateway", _stopped("t1", "gateway", "no-tunnel")
     yield "shop power", _without_power("site-silent", "t1", "c2")
     yield "shop link", _cut("dc1", "dc2", "site-silent", both=True)
-    yield (
-        "shop service",
-        _stopped("c2", "till", "service-down", "restart the sidecar of till on c2"),
-    )
-    yield "shop client", _without_power("machine-silent", "c2")
+    sidecar = _stopped("c2", "till", "service-down", "restart the sidecar of till on c2")
+    yield "shop service", _repeated_by_upstream(sidecar, "unhealthy")
+    client = _without_power("machine-silent", "c2")
+    yield "shop client", _repeated_by_upstream(client, "service-down", "unhealthy")
 
 
 def _of_branch() -> Iterator[tuple[str, Fault]]:
@@ -197,15 +197,9 @@ def _of_branch() -> Iterator[tuple[str, Fault]]:
     gap = Gap(is_red=True, causes={"remote-gateway-unreachable"})
     yield "branch outbound link", replace(_cut("dc3", "dc1", "no-return-route"), gaps={MATRIX: gap})
     yield "branch disk", _full_disk("u1")
-    # Only a probe compares the clocks of two sites, and a site that reports no finding is not probed.
-    unseen = dict.fromkeys(("the console", "Prometheus"), _GREEN)
-    yield "branch clock", replace(_wrong_clock("u1"), gaps=unseen)
+    yield "branch clock", _wrong_clock("u1")
     remedy = "u1, run `proconsul maint -disable`"
-    maintenance = _in_maintenance("u1", "node-maintenance", remedy)
-    # A finding does not say that the instance in maintenance is a gateway, so it explains no lost route.
-    gap = Gap(is_red=True, causes={"node-maintenance", "no-return-route"})
-    views = "federation status", "federation status SITE", "the console"
-    yield "branch maintenance", replace(maintenance, gaps=dict.fromkeys(views, gap))
+    yield "branch maintenance", _in_maintenance("u1", "node-maintenance", remedy)
 
 
 def _of_member() -> Iterator[tuple[str, Fault]]:

@@ -17,8 +17,6 @@ from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.machine import Machine
 
 FAULTS = ("critical", "unknown")
-UNRANKED = ("status", "Prometheus")
-"""These views list consequences like root causes."""
 
 
 class Verdict(NamedTuple):
@@ -26,6 +24,8 @@ class Verdict(NamedTuple):
     roots: frozenset[str]
     """The root causes of any severity but `note`, each as `SITE CAUSE`."""
     text: str = ""
+    remedies: int | None = None
+    """How many remedies differ in more than their machine. It is set if `roots` has consequences, too."""
 
 
 def verdicts(server: Machine, sites: Sequence[str]) -> dict[str, Verdict]:
@@ -61,8 +61,8 @@ def _matrix(server: Machine) -> Verdict:
     result = server.try_run("federation status -matrix -format json")
     report = json.loads(result.stdout)
     problems = [cause["Problem"] for cause in report["Causes"]]
-    shown = {(row["Datacenter"], row["Cause"]) for row in problems}
     others = report.get("Findings", [])
+    shown = {(row["Datacenter"], row["Cause"]) for row in (*problems, *others)}
     problems += (row for row in others if (row["Datacenter"], row["FollowsFrom"]) not in shown)
     return _of_rows(problems, is_red=_is_red(result.status))
 
@@ -72,7 +72,9 @@ def _status(server: Machine) -> Verdict:
     result = server.as_root("status -format json")
     rows = json.loads(result.stdout)
     problems = [row["Problem"] for row in rows if row["Problem"]]
-    return _of_rows(problems, is_red=_is_red(result.status))
+    texts = (row["Remedy"] for row in problems if row["Severity"] != "note")
+    remedies = {re.sub(r"^on \w+, ", "", text) for text in texts}
+    return _of_rows(problems, is_red=_is_red(result.status))._replace(remedies=len(remedies))
 
 
 def _console(server: Machine) -> Verdict:
@@ -83,9 +85,10 @@ def _console(server: Machine) -> Verdict:
 
 
 def _prometheus(server: Machine) -> Verdict:
-    """Its series do not tell root causes from consequences, so `roots` has both."""
     scrape = server.http("GET", "/v1/internal/federation/metrics").body.decode()
-    series = re.findall(r'site="(\w+)",cause="([\w-]+)",severity="(?!note)(\w+)"', scrape)
+    series = re.findall(
+        r'site="(\w+)",cause="([\w-]+)",severity="(?!note)(\w+)".*follows_from=""', scrape
+    )
     is_red = any(severity in FAULTS for *_, severity in series)
     return Verdict(is_red, frozenset(f"{site} {cause}" for site, cause, _ in series))
 

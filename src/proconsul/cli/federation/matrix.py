@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 
 from msgspec import to_builtins
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -48,9 +48,11 @@ def show_matrix(parsed: Parsed) -> int:
         client = connect(parsed)
         document = client.federation.matrix().raw
         report = decode_report(document, MatrixReport)
-    others = _beyond_probes(client, report)
+    report, others = _ranked_together(report, _beyond_probes(client, report))
     if others:
-        document = {**document, "Findings": to_builtins(others)}
+        kept = {cause.id for cause in report.causes}
+        causes = [row for row in document["Causes"] if row["ID"] in kept]
+        document = {**document, "Causes": causes, "Findings": to_builtins(others)}
     paragraphs = chain(_paragraphs(parsed, report), _site_findings(parsed, report, others))
     out_result(parsed, document, "" if wants_json(parsed) else "\n\n".join(paragraphs))
     rows = (*(cause.problem for cause in report.causes), *others)
@@ -67,25 +69,38 @@ def _beyond_probes(client: Client, report: MatrixReport) -> list[RankedRow]:
         return []
     shown = {(cause.problem.datacenter, cause.problem.cause) for cause in report.causes}
     rows = *sites.about_services(), *sites.about_upkeep()
-    others = [row for row in rows if (row.datacenter, row.cause) not in shown]
+    return [row for row in rows if (row.datacenter, row.cause) not in shown]
+
+
+def _ranked_together(
+    report: MatrixReport, others: Sequence[RankedRow]
+) -> tuple[MatrixReport, list[RankedRow]]:
+    """Ranks both lists as one. A cause of the matrix that follows from one of `others` moves behind them."""
     problems = (*(cause.problem for cause in report.causes), *others)
     roots = dict(root_causes_first(map(received_finding, problems)))
-    return [
+    of_sites = {*map(received_finding, others)}
+    moved = [
+        cause
+        for cause in report.causes
+        if not cause.links and roots[received_finding(cause.problem)] in of_sites
+    ]
+    rows = [
         replace(row, follows_from=root.cause.code)
         if (root := roots[received_finding(row)])
         else row
-        for row in others
+        for row in (*others, *(RankedRow(**asdict(cause.problem)) for cause in moved))
     ]
+    return replace(report, causes=[cause for cause in report.causes if cause not in moved]), rows
 
 
 def _site_findings(
     parsed: Parsed, report: MatrixReport, rows: Sequence[RankedRow]
 ) -> Iterator[str]:
-    """Yields a paragraph for each. A consequence of one of the matrix's causes has no remedy of its own."""
+    """Yields a paragraph for each. A consequence has no remedy of its own."""
     titles = {(row.problem.datacenter, row.problem.cause): row.title for row in report.causes}
     shown = rows if parsed["all"] else rows[:TABULATED_MAX]
     for row in shown:
-        root = titles.get((row.datacenter, row.follows_from))
+        root = titles.get((row.datacenter, row.follows_from), row.follows_from)
         lines = (
             f"{row.datacenter} reports:",
             f"  {row.cause}: {row.reason}",

@@ -16,7 +16,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import health, maintenance, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
+from proconsul.domain.diagnosis.ordering import RankedFinding, ancestors, ranked_by_site
 from proconsul.domain.diagnosis.site_report import (
     FindingsReport,
     FindingsRequest,
@@ -82,8 +82,9 @@ class SiteCollector:
         for outage in outages:
             found[outage.site].append(outage.finding(may_read))
         last_seen = self._parts.recorder.last_seen
+        ranked = await compute(ranked_by_site, found)
         sites = (
-            _site(name, found[name], name in reports, last_seen.get(name, 0.0)) for name in shown
+            _site(name, ranked[name], name in reports, last_seen.get(name, 0.0)) for name in shown
         )
         return FindingsReport(self._context.datacenter, await compute(tuple, sites))
 
@@ -261,14 +262,20 @@ def _visible(finding: Finding, authorizer: Authorizer, of_site: Authorizer | Non
 def _merged(own: Sequence[Finding], of_route: Sequence[Finding]) -> list[Finding]:
     """Combines the findings that a site reports with those of our probes.
 
-    If both have a cause, the site's finding is kept, unless only the probe shows that calls fail. For
-    example, a site reports a gateway in maintenance as a warning, and the probe finds that no other gateway
-    takes its calls. A probe's warning is added only if it can explain one of the site's findings.
+    If both have a cause, the site's finding is kept, because it has the precise remedy. But only the probe
+    may show that calls fail. For example, a site reports a gateway in maintenance as a warning, and the probe
+    finds that no other gateway takes its calls. A probe's warning is added only if it can explain one of the
+    site's findings.
     """
-    faults = {finding.cause for finding in of_route if finding.severity.is_fault}
-    kept = [finding for finding in own if finding.severity.is_fault or finding.cause not in faults]
+    faults = {finding.cause: finding for finding in of_route if finding.severity.is_fault}
+    kept = [
+        replace(finding, severity=probed.severity, fault=probed.fault)
+        if (probed := faults.get(finding.cause)) and not finding.severity.is_fault
+        else finding
+        for finding in own
+    ]
     reported = {finding.cause for finding in kept}
-    wanted = faults.union(*map(ancestors, reported)) - reported
+    wanted = set(faults).union(*map(ancestors, reported)) - reported
     return [*kept, *(finding for finding in of_route if finding.cause in wanted)]
 
 
@@ -280,10 +287,10 @@ def _may_be_cut(report: SiteReport) -> bool:
     )
 
 
-def _site(name: str, findings: Sequence[Finding], reports: bool, seen_s: float) -> SiteFindings:
+def _site(name: str, ranked: Sequence[RankedFinding], reports: bool, seen_s: float) -> SiteFindings:
     rows = tuple(
         RankedRow(**asdict(FindingRow.of(finding)), follows_from=root.cause.code if root else "")
-        for finding, root in root_causes_first(findings)
+        for finding, root in ranked
     )
-    worst = min((row.severity for row in findings), key=lambda each: each.rank, default=None)
+    worst = min((row.finding.severity for row in ranked), key=lambda each: each.rank, default=None)
     return SiteFindings(name, reports, worst, rows, None if reports else rfc3339(seen_s))

@@ -20,6 +20,7 @@ def expose_findings(report: FindingsReport) -> bytes:
             ("severity", str(row.severity)),
             ("service", row.name if row.kind == "service" else ""),
             ("node", row.node),
+            ("follows_from", row.follows_from),
         )
         for site in report.sites
         for row in site.findings

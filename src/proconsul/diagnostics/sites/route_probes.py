@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.federation.status.coverage import Coverage
 from proconsul.federation.status.reports import HEALTH
@@ -79,7 +80,9 @@ class RouteProbes:
         else:
             found = {row.datacenter: [] for row in status.datacenters}
             for finding, probe in probed_findings(status, status.datacenter).items():
-                if probe.part != HEALTH:  # The sites report these themselves.
+                # The sites report their health themselves, but not that maintenance stops calls.
+                is_outage = finding.cause in maintenance.PLANNED and finding.severity.is_fault
+                if probe.part != HEALTH or is_outage:
                     found[finding.datacenter].append(finding)
         self.forget(names)
         self._probed_at |= dict.fromkeys(names, started)

@@ -41,8 +41,8 @@ class Viewpoint(NamedTuple):
         A branch is not trusted, and can choose its errors. If the gateway of shop1 could explain a timeout
         of dc2, then shop1 could remove the remedy for dc2 from the hub's report.
         """
-        place = _place(origin)
-        return place not in self.branches or place == self.home or _place(effect) in (place, "")
+        place = place_of(origin)
+        return place not in self.branches or place == self.home or place_of(effect) in (place, "")
 
 
 def link_fault(*ends: str) -> str:
@@ -110,7 +110,11 @@ class Faults:
         links: dict[str, Finding] = {}
         for (source, target), cut in self._cuts.items():
             back = self._cuts.get((target, source))
-            if back is None or source == target or (_place(cut), _place(back)) != (target, source):
+            if (
+                back is None
+                or source == target
+                or (place_of(cut), place_of(back)) != (target, source)
+            ):
                 continue
             if _members(self._by_fault[cut.fault]):
                 continue
@@ -128,6 +132,6 @@ def _members(findings: Sequence[Finding]) -> list[Finding]:
     return [finding for finding in findings if finding.is_member]
 
 
-def _place(finding: Finding) -> str:
+def place_of(finding: Finding) -> str:
     """Returns the datacenter with the failed component, which may not be the one that was probed."""
     return finding.fault.partition("/")[2] if finding.fault else finding.datacenter

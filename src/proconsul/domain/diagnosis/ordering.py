@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from proconsul.domain.diagnosis.causes import health, routes
-from proconsul.domain.diagnosis.faults import Faults, Viewpoint
+from proconsul.domain.diagnosis.faults import Faults, Viewpoint, place_of
 from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
 
 RowT = TypeVar("RowT")
@@ -64,6 +66,41 @@ def root_causes_first(
         for root in urgent_first
         for finding in groups[root]
     ]
+
+
+def ranked_by_site(found: Mapping[str, Sequence[Finding]]) -> dict[str, list[RankedFinding]]:
+    """Ranks the findings of each site, so that one fault is one root cause in all these lists together.
+
+    If the hub's gateway is dead, the probe of each shop finds that. It becomes a root cause in the hub's
+    list, and a consequence in those of the shops. Alerts select root causes by their severity, so each gets
+    that of its worst consequence. Only a note stays one, because it was declared to be normal.
+    """
+    at_place: dict[str, dict[object, Finding]] = {name: {} for name in found}
+    origins: dict[Finding, Finding] = {}
+    for name, findings in found.items():
+        for finding in findings:
+            if finding.fault and (place := place_of(finding)) != name and place in found:
+                copy = replace(finding, datacenter=place)
+                origins[finding] = at_place[place].setdefault((copy.cause, copy.node), copy)
+    ranked = {}
+    for name, findings in found.items():
+        rows = root_causes_first((*findings, *at_place[name].values()))
+        ranked[name] = [
+            RankedFinding(finding, root or origins.get(original))
+            for (original, root), finding in zip(rows, _with_urgent_roots(rows), strict=True)
+        ]
+    return ranked
+
+
+def _with_urgent_roots(rows: Sequence[RankedFinding]) -> list[Finding]:
+    findings = [row.finding for row in rows]
+    first = 0
+    for position, (finding, root) in enumerate(rows):
+        if root is None:
+            first = position
+        elif finding.severity.rank < findings[first].severity.rank < Severity.NOTE.rank:
+            findings[first] = replace(root, severity=finding.severity)
+    return findings
 
 
 def _group_by_catalog(

@@ -53,7 +53,8 @@ async def gather(
     covered = {name: members[name] for name in server.covered(members)}
     rows = await _ProbeRound(server, covered, timeout_s).run()
     spokes = server.topology.spokes
-    shown = server.covered({*spokes, *server.often_offline, *members})
+    invited = server.branches - members.keys()  # A branch gets its role with the invitation.
+    shown = server.covered({*spokes, *server.often_offline, *members} - invited)
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.gateway_banner import banner_node_at
@@ -302,6 +303,11 @@ class DatacenterStatus:
         if not (gateway and node and self._uses_gateways) or home._local_failure(home):
             return None
         cause = await self._prober.dial_back(gateway, name, node, server.datacenter, server.node)
+        if cause and self._group.maintenance and not usable(self._group.rows):
+            reason = f"{name} cannot connect to us, because it uses none of its gateways"
+            remedy = self._group.bring_back()
+            failure = Failure.at(DialStage.NO_GATEWAY, routes.NO_GATEWAY, reason, remedy)
+            return replace(failure, fault=f"{Component.GATEWAY}/{name}")
         if cause and self._is_untrusted:
             reason = f"the branch {name} does not confirm that it can connect to us"
             return Failure.at(DialStage.SNI, routes.NO_RETURN_ROUTE, reason, look_there(name))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from proconsul.client.models import AgentCheck
-from proconsul.domain.catalog.types import NODE_MAINTENANCE, PASSING, SIDECAR_SUFFIX
+from proconsul.domain.catalog.types import MESH_GATEWAY, NODE_MAINTENANCE, PASSING, SIDECAR_SUFFIX
+from proconsul.domain.diagnosis.causes import health, maintenance
 from proconsul.domain.diagnosis.causes import machine as causes
-from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
 from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
@@ -124,7 +126,10 @@ def _other_row(
         return StatusRow(subject, "healthy")
     unit = next((proxy.unit for proxy in PROXY_ROLES if proxy.service == instance), "")
     cause = causes.PROXY_FAILS if unit else causes.CHECK_FAILS
-    return StatusRow.of(subject, machine.found(cause, _describe(checks[0]), unit=unit))
+    finding = machine.found(cause, _describe(checks[0]), unit=unit)
+    if unit and registered.services[instance].kind == MESH_GATEWAY:  # The probes may explain it.
+        finding = replace(finding, cause=health.MACHINE_GATEWAY)
+    return StatusRow.of(subject, finding)
 
 
 def _maintenance(
