@@ -292,6 +292,9 @@ def test_each_finding_of_a_site_fires_one_alert_unless_it_is_a_note(tmp_path: Pa
         * SCRAPES
         for cause in CAUSES
     }
+    for severity in ("critical", "warning"):
+        labels = f'site="consequence",cause="site-silent",severity="{severity}",follows_from="acl"'
+        series[f"proconsul_finding{{{labels}}}"] = ["1"] * SCRAPES
     series['proconsul_site_up{site="no-tunnel"}'] = ["0"] * SCRAPES
     series['up{job="proconsul-findings"}'] = ["0"] * SCRAPES
     rules = tmp_path / "rules.yml"

@@ -8,7 +8,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.findings import Cause, Finding
 
-STATES = {
+STATES: dict[Cause, str] = {
     maintenance.NODE_MAINTENANCE: "in maintenance with its node",
     maintenance.SERVICE_MAINTENANCE: "in maintenance",
     maintenance.DRAINED: "drained for maintenance",
