@@ -78,7 +78,9 @@ class RouteProbes:
         else:
             found = {row.datacenter: [] for row in status.datacenters}
             for finding, row in status.shown().items():
-                if row.found_by is not FoundBy.HEALTH:  # The sites report these themselves.
+                # The sites report their health themselves, but not that maintenance stops calls.
+                is_outage = finding.cause.is_planned and finding.severity.is_fault
+                if row.found_by is not FoundBy.HEALTH or is_outage:
                     found[finding.datacenter].append(finding)
         self.forget(names)
         self._probed_at |= dict.fromkeys(names, started)

@@ -58,7 +58,8 @@ async def gather(
         probed, server.datacenter, server.primary_datacenter, server.topology.relays
     )
     spokes = server.topology.spokes
-    shown = server.covered({*spokes, *server.often_offline, *members})
+    invited = server.branches - members.keys()  # A branch gets its role with the invitation.
+    shown = server.covered({*spokes, *server.often_offline, *members} - invited)
     return FederationStatus(
         node=server.node,
         primary_datacenter=server.primary_datacenter,
