@@ -173,7 +173,7 @@ def test_a_shop_that_knows_a_dns_name_is_not_said_to_lack_the_new_address(
     federation: Federation,
 ) -> None:
     s1 = federation["s1"]
-    federation.network.names["hub.example"] = s1.public_address
+    federation.network.records["hub.example"] = s1.public_address
     words = s1.units["gateway"]
     words[words.index("-wan-address") + 1] = "hub.example:8443"
     s1.restart("gateway")
@@ -181,7 +181,7 @@ def test_a_shop_that_knows_a_dns_name_is_not_said_to_lack_the_new_address(
     assert s1.status()
     federation["t1"].power_off()
     s1.move_gateway()  # It registers its IP address again.
-    federation.network.names["hub.example"] = s1.public_address
+    federation.network.records["hub.example"] = s1.public_address
     federation.sleep(90)
     output = s1.status().output
     assert ("(site-silent)" in output, "relay-moved" in output) == (True, False)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from proconsul.client import ApiError
 from proconsul.cluster.copies import files as copies
+from proconsul.config.last_good import record
 from proconsul.config.tls import tls_config
 from proconsul.domain.enrolment.machines import (
     CLIENT,
@@ -60,6 +61,7 @@ def observe_system(
 ) -> ObservedSystem:
     """Returns what is known without the agent. `services` are those that were added."""
     address = machine.config.addresses.bind
+    last_good = _last_good(machine)
     return ObservedSystem(
         now_s=time.time(),
         data_dir=Path(machine.config.data_dir),
@@ -69,6 +71,7 @@ def observe_system(
         foreign_listeners=dict(_foreign_listeners(machine)),
         incidents=dict(_incidents(machine)),
         fence=_fence(machine),
+        config_fault=last_good.fault if last_good else "",
         agent_unit_state=units.state(texts.AGENT_UNIT) if machine.has_units else "",
         units=list(_units(roles, services)) if machine.has_units else (),
     )
@@ -109,6 +112,12 @@ def _fence(machine: Installed) -> str | None:
     with suppress(OSError), host.as_owner(machine.directory):
         if fence := copies.read_fence(Path(machine.config.data_dir)):
             return fence.reason
+    return None
+
+
+def _last_good(machine: Installed) -> record.LastGood | None:
+    with suppress(OSError), host.as_owner(machine.directory):
+        return record.read(Path(machine.config.data_dir))
     return None
 
 

@@ -28,6 +28,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
     provided,
+    restart_agent,
     run,
     wait,
 )
@@ -86,6 +87,14 @@ MACHINE_COPY = PlainCause(
     Severity.WARNING,
     "A copy of a running machine has started, and was fenced.",
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
+    branch_may_report=True,
+)
+CONFIGURATION_NOT_IN_FORCE = Cause(
+    "configuration-not-in-force",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "An agent could not start with your files, and runs with their last working copy.",
+    investigate("correct the file on that machine") + restart_agent(DATACENTER, [NODE]),
     branch_may_report=True,
 )
 MACHINE_NAMESAKE = PlainCause(
