@@ -8,9 +8,11 @@ from msgspec.structs import replace
 
 from proconsul.client.models import ServiceEntry
 from proconsul.domain.catalog.types import CRITICAL
-from proconsul.domain.diagnosis.causes import calls, intentions, peering
+from proconsul.domain.diagnosis.catalog import received_finding
+from proconsul.domain.diagnosis.causes import calls, intentions, peering, services
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
+from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate
@@ -25,6 +27,7 @@ from proconsul.host.status.observations import (
     ObservedUpstream,
     Unobserved,
 )
+from proconsul.util.gocase import go_lower
 
 
 def upstream_finding(
@@ -48,7 +51,7 @@ def upstream_finding(
         )
         return replace(denied, remedy=at_centre(denied.remedy)) if route.leaves_branch else denied
     # With failover, a service need not run in every target, so its absence is the last explanation.
-    findings = (_without_instance(target, here) for target in route.targets)
+    findings = (_as_reported(observed, target) for target in route.targets)
     finding = min(findings, key=lambda each: each.cause is calls.NOT_REGISTERED)
     cut = sorted(cut_datacenters(observed.links, here))
     if finding.cause is calls.NOT_REGISTERED and cut and not upstream.datacenter:
@@ -72,6 +75,18 @@ def _is_healthy(instance: ServiceEntry) -> bool:
     if is_outbound_only(instance.service.meta):
         return False
     return all(check.status != CRITICAL for check in instance.checks)
+
+
+def _as_reported(observed: MachineObservations, target: ObservedTarget) -> Finding:
+    """If another site reports that the target is down, its cause and remedy replace our less precise ones."""
+    here = observed.machine.datacenter
+    finding = _without_instance(target, here)
+    if isinstance(observed.sites, FindingsReport) and target.datacenter != here:
+        wanted = services.DOWN.code, target.datacenter, go_lower(target.service)
+        for row in observed.sites.about_services():
+            if (row.cause, row.datacenter, go_lower(row.name)) == wanted:
+                return replace(received_finding(row), reason=finding.reason, service=row.name)
+    return finding
 
 
 def _without_instance(target: ObservedTarget, here: str) -> Finding:

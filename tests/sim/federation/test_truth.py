@@ -11,7 +11,7 @@ import pytest
 
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.known_faults import FAULTS, Fault, Gap, four_sites
+from tests.support.simulation.known_faults import FAULTS, Fault, four_sites
 from tests.support.simulation.views import Verdict, dial_error, unknown_commands, verdicts
 
 SETTLE_S = 60
@@ -26,9 +26,9 @@ PAIRS = random.Random(86).sample(
 
 
 def causes_in(verdict: Verdict, *sites: str) -> set[str]:
-    """Returns the causes at these sites, or at all sites."""
+    """Returns the causes at these sites."""
     places = (root.partition(" ") for root in verdict.roots)
-    return {SYNONYMS.get(cause, cause) for site, _, cause in places if site in sites or not sites}
+    return {SYNONYMS.get(cause, cause) for site, _, cause in places if site in sites}
 
 
 def names(verdict: Verdict, fault: Fault) -> bool:
@@ -38,10 +38,8 @@ def names(verdict: Verdict, fault: Fault) -> bool:
 def untruths(fault: Fault, views: dict[str, Verdict]) -> Iterator[str]:
     """Yields each way in which a view differs from the truth about a single fault."""
     for view, verdict in views.items():
-        said = Gap(verdict.is_red, causes_in(verdict))
         is_alone = (verdict.remedies or len(verdict.roots)) == 1
-        is_true = verdict.is_red and names(verdict, fault) and is_alone
-        if not (said == fault.gaps[view] if view in fault.gaps else is_true):
+        if not (verdict.is_red and names(verdict, fault) and is_alone):
             yield f"{view} is {'red' if verdict.is_red else 'green'} with {sorted(verdict.roots)}"
             yield verdict.text
         yield from (f"{view} advises `{line}`" for line in unknown_commands(verdict.text))
@@ -102,12 +100,9 @@ def test_a_fault_does_not_hide_one_at_another_site(
         f"{view} lacks {fault.cause} at {fault.site}: {sorted(verdict.roots)}"
         for view, verdict in verdicts(federation["s1"], sites).items()
         for fault in visible
-        if fault.cause in fault.gaps.get(view, Gap(is_red=True, causes={fault.cause})).causes
         if not (verdict.is_red and names(verdict, fault))
     ]
-    # A known gap: all wrong clocks count as one fault, so the second appears as a consequence of the first.
-    has_gap = all(fault.cause == "clock-skew" for fault in faults)
-    assert bool(found) == has_gap, "\n".join(found)
+    assert not found, "\n".join(found)
     for fault in faults:
         fault.end(federation)
     federation.sleep(SETTLE_S)

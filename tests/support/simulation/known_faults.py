@@ -16,9 +16,8 @@ and the predictions of `what-if` (`test_predictions.py`). Expiring roots, restor
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
@@ -38,13 +37,6 @@ def four_sites(federation: Federation) -> None:
     federation.sleep(15)
 
 
-class Gap(NamedTuple):
-    """What a view says today instead of the truth. The test fails once that changes, so delete it then."""
-
-    is_red: bool
-    causes: set[str]
-
-
 @dataclass(frozen=True)
 class Fault:
     site: str
@@ -57,7 +49,6 @@ class Fault:
     """True if calls from the hub to the till fail."""
     is_link: bool = False
     """True if a view may place it at either end."""
-    gaps: Mapping[str, Gap] = field(default_factory=dict)
 
 
 def _site_of(node: str) -> str:
@@ -148,12 +139,6 @@ def _deleted_gateway_token(node: str) -> Fault:
     return Fault(_site_of(node), "gateway-token", begin, end, remedy)
 
 
-def _repeated_by_upstream(fault: Fault, *causes: str) -> Fault:
-    """In `status`, the row of the office's upstream has a remedy of its own for the dead till."""
-    return replace(fault, gaps={"status": Gap(is_red=True, causes={fault.cause, *causes})})
-
-
-MATRIX = "federation status -matrix"
 _AGENT = "run `systemctl restart proconsul`"
 _GATEWAY = "run `systemctl restart proconsul-gateway`"
 
@@ -164,7 +149,7 @@ def _faults() -> Iterator[tuple[str, Fault]]:
     yield "shop agent", _stopped("t1", "agent", "remote-servers-unreachable")
     # The simulated gateway still lets `connect dial` through to an instance in maintenance.
     maintenance = _in_maintenance("c2", "service-down", "end the maintenance of till on c2")
-    yield "shop maintenance", _repeated_by_upstream(maintenance, "node-maintenance")
+    yield "shop maintenance", maintenance
     yield from _of_branch()
     yield from _of_member()
 
@@ -182,10 +167,8 @@ def _of_outbound_only() -> Iterator[tuple[str, Fault]]:
     yield "shop gateway", _stopped("t1", "gateway", "no-tunnel")
     yield "shop power", _without_power("site-silent", "t1", "c2")
     yield "shop link", _cut("dc1", "dc2", "site-silent", both=True)
-    sidecar = _stopped("c2", "till", "service-down", "restart the sidecar of till on c2")
-    yield "shop service", _repeated_by_upstream(sidecar, "unhealthy")
-    client = _without_power("machine-silent", "c2")
-    yield "shop client", _repeated_by_upstream(client, "service-down", "unhealthy")
+    yield "shop service", _stopped("c2", "till", "service-down", "restart the sidecar of till on c2")
+    yield "shop client", _without_power("machine-silent", "c2")
 
 
 def _of_branch() -> Iterator[tuple[str, Fault]]:
@@ -194,8 +177,7 @@ def _of_branch() -> Iterator[tuple[str, Fault]]:
     yield "branch power", _without_power("site-silent", "u1")
     yield "branch link", _cut("dc1", "dc3", "site-silent", both=True)
     yield "branch inbound link", _cut("dc1", "dc3", "remote-gateway-unreachable")
-    gap = Gap(is_red=True, causes={"remote-gateway-unreachable"})
-    yield "branch outbound link", replace(_cut("dc3", "dc1", "no-return-route"), gaps={MATRIX: gap})
+    yield "branch outbound link", _cut("dc3", "dc1", "no-return-route")
     yield "branch disk", _full_disk("u1")
     yield "branch clock", _wrong_clock("u1")
     remedy = "u1, run `proconsul maint -disable`"

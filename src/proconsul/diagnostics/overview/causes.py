@@ -277,4 +277,5 @@ def _most_precise(symptoms: Sequence[_Symptom]) -> FindingRow:
     if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
         return first
     ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
-    return next((row for row in ours if row.cause == routes.UNREACHABLE_FROM_OUTSIDE.code), first)
+    of_return = routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code
+    return next((row for row in ours if row.cause in of_return), first)

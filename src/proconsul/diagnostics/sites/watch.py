@@ -31,7 +31,7 @@ REPORT_S = 8.0
 PAUSE_S = 2.0
 """The least time between two reports of one site."""
 RETRY_S_MAX = 60.0
-REFUSED_RETRY_S = 600.0
+"""It also limits how long a site counts as outdated after its upgrade."""
 REVIEW_S = 15.0
 
 
@@ -114,8 +114,7 @@ class SiteWatch:
                     await asyncio.sleep(PAUSE_S)
                 else:
                     index = 0
-                    lacks_method = result.runs_consul or result.is_outdated
-                    await self._pause(name, REFUSED_RETRY_S if lacks_method else retries.fail())
+                    await self._pause(name, retries.fail())
         finally:
             self._latest.pop(name, None)
 

@@ -7,6 +7,7 @@ The catalog relates causes. These rules relate faults, such as `gateway/dc2`, an
     a gateway that routes nothing, and servers that fail        a server known to be dead, or the gateway
     a timeout of dc2, and a cut to it or a known fault there    the cut or that fault
     replication that fails in dc2, and a cut to the primary     the cut
+    two clocks differ, and one in dc2 is known to be wrong      the clock in dc2
     dc2 and dc3 blame each other, and a member of dc3 fails     that member
     dc2 and dc3 blame each other, and no member fails           the link between them
 
@@ -26,6 +27,8 @@ from proconsul.domain.diagnosis.findings import Component, Finding
 
 VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
+SOME_CLOCK = f"{Component.CLOCK}/"
+"""The fault of two clocks that differ, if it is not known which datacenter has the wrong one."""
 
 
 class Viewpoint(NamedTuple):
@@ -74,6 +77,8 @@ class Faults:
             yield from self._of_timeout(name, viewpoint.home, outgoing.get(name, ()))
             if cut := self._cuts.get((name, viewpoint.primary)) or self._cuts.get((name, name)):
                 yield f"{Component.REPLICATION}/{name}", cut
+            if name not in viewpoint.branches and (clock := self._by_fault.get(SOME_CLOCK + name)):
+                yield SOME_CLOCK, clock[0]
         yield from self._of_mutual_blame()
         for finding in self._findings:  # A health check has no fault, but may explain one.
             if not finding.fault and finding.cause in replication.FAILS.follows_from:

@@ -5,6 +5,7 @@ Some facts follow only from all probes together:
     the probes show                                            the finding
     a member fails, and its fault stops calls on any route     is critical instead of a warning
     a gateway is in maintenance, and no other one takes calls  is critical, and has the outage as its fault
+    a clock differs, but ours agrees with most datacenters     has the probed datacenter as its fault
     a member fails behind a cut, or repeats another reason     is a detail
 """
 
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import cause_named, route_cause_named
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.faults import SOME_CLOCK
 from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import only_node
@@ -25,10 +27,12 @@ from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, Probe
 def of_health(finding: Finding, datacenter: str, seen_from: str) -> ProbeFinding:
     """Returns the row of a health check in `datacenter`. It names no service and no peer.
 
-    A difference between two ends gets the fault that the probes give it, so that it is shown once.
+    A difference between two ends gets the fault that the probes give it, so that it is shown once. Two
+    clocks that an inspection compares are both in its datacenter.
     """
     is_mutual = route_cause_named(finding.cause.code).side is Side.BOTH
     fault = f"{finding.cause.component}/" if is_mutual else ""
+    fault += datacenter if fault == SOME_CLOCK else ""
     placed = replace(finding, datacenter=datacenter, peer="", service="", fault=fault)
     return replace(ProbeFinding.made(placed, FoundBy.HEALTH, seen_from), part=FoundBy.HEALTH.value)
 
@@ -41,6 +45,8 @@ def completed(
         (row.cause, row.fault) for route in probed for row in route.findings if row.stops_calls
     }
     faults = {fault for _, fault in stoppers}
+    skewed = sum(any(row.fault.startswith(SOME_CLOCK) for row in each.findings) for each in probed)
+    is_our_clock_right = 2 * skewed < sum(route.reachable for route in probed)
     found: list[ProbeFinding] = []
     for route in sorted(
         probed, key=lambda route: (not route.local, route.datacenter not in relays)
@@ -53,6 +59,8 @@ def completed(
                 changes["depends_on"] = here, route.datacenter, primary
             if row.found_by.is_member and row.fault in faults:
                 changes["severity"] = Severity.CRITICAL
+            if row.fault == SOME_CLOCK and is_our_clock_right:
+                changes["fault"] = SOME_CLOCK + route.datacenter
             if has_no_gateway and cause_named(row.cause).is_planned:
                 changes |= {"severity": Severity.CRITICAL, "fault": gateways}
             placed = replace(row, **changes)
