@@ -16,9 +16,8 @@ and the predictions of `what-if` (`test_predictions.py`). Expiring roots, restor
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
@@ -38,13 +37,6 @@ def four_sites(federation: Federation) -> None:
     federation.sleep(15)
 
 
-class Gap(NamedTuple):
-    """What a view says today instead of the truth. The test fails once that changes, so delete it then."""
-
-    is_red: bool
-    causes: set[str]
-
-
 @dataclass(frozen=True)
 class Fault:
     site: str
@@ -57,7 +49,6 @@ class Fault:
     """True if calls from the hub to the till fail."""
     is_link: bool = False
     """True if a view may place it at either end."""
-    gaps: Mapping[str, Gap] = field(default_factory=dict)
 
 
 def _site_of(node: str) -> str:
@@ -112,8 +103,7 @@ def _set(node: str, attribute: str, value: object, cause: str, remedy: str) -> F
 
 
 def _full_disk(node: str) -> Fault:
-    fault = _set(node, "is_disk_full", True, "disk-low", f"{node}, free space")
-    return replace(fault, gaps={MATRIX: Gap(is_red=True, causes={"disk-low", "server-stalled"})})
+    return _set(node, "is_disk_full", True, "disk-low", f"{node}, free space")
 
 
 def _wrong_clock(node: str) -> Fault:
@@ -149,8 +139,6 @@ def _deleted_gateway_token(node: str) -> Fault:
     return Fault(_site_of(node), "gateway-token", begin, end, remedy)
 
 
-MATRIX = "federation status -matrix"
-_GREEN = Gap(is_red=False, causes=set())
 _AGENT = "run `systemctl restart proconsul`"
 _GATEWAY = "run `systemctl restart proconsul-gateway`"
 
@@ -160,10 +148,8 @@ def _faults() -> Iterator[tuple[str, Fault]]:
     yield from ((name, replace(fault, stops_till=True)) for name, fault in _of_outbound_only())
     yield "shop agent", _stopped("t1", "agent", "remote-servers-unreachable")
     # The simulated gateway still lets `connect dial` through to an instance in maintenance.
-    yield (
-        "shop maintenance",
-        _in_maintenance("c2", "service-down", "end the maintenance of till on c2"),
-    )
+    maintenance = _in_maintenance("c2", "service-down", "end the maintenance of till on c2")
+    yield "shop maintenance", maintenance
     yield from _of_branch()
     yield from _of_member()
 
@@ -181,10 +167,7 @@ def _of_outbound_only() -> Iterator[tuple[str, Fault]]:
     yield "shop gateway", _stopped("t1", "gateway", "no-tunnel")
     yield "shop power", _without_power("site-silent", "t1", "c2")
     yield "shop link", _cut("dc1", "dc2", "site-silent", both=True)
-    yield (
-        "shop service",
-        _stopped("c2", "till", "service-down", "restart the sidecar of till on c2"),
-    )
+    yield "shop service", _stopped("c2", "till", "service-down", "restart the sidecar of till on c2")
     yield "shop client", _without_power("machine-silent", "c2")
 
 
@@ -194,18 +177,11 @@ def _of_branch() -> Iterator[tuple[str, Fault]]:
     yield "branch power", _without_power("site-silent", "u1")
     yield "branch link", _cut("dc1", "dc3", "site-silent", both=True)
     yield "branch inbound link", _cut("dc1", "dc3", "remote-gateway-unreachable")
-    gap = Gap(is_red=True, causes={"remote-gateway-unreachable"})
-    yield "branch outbound link", replace(_cut("dc3", "dc1", "no-return-route"), gaps={MATRIX: gap})
+    yield "branch outbound link", _cut("dc3", "dc1", "no-return-route")
     yield "branch disk", _full_disk("u1")
-    # Only a probe compares the clocks of two sites, and a site that reports no finding is not probed.
-    unseen = dict.fromkeys(("the console", "Prometheus"), _GREEN)
-    yield "branch clock", replace(_wrong_clock("u1"), gaps=unseen)
+    yield "branch clock", _wrong_clock("u1")
     remedy = "u1, run `proconsul maint -disable`"
-    maintenance = _in_maintenance("u1", "node-maintenance", remedy)
-    # A finding does not say that the instance in maintenance is a gateway, so it explains no lost route.
-    gap = Gap(is_red=True, causes={"node-maintenance", "no-return-route"})
-    views = "federation status", "federation status SITE", "the console"
-    yield "branch maintenance", replace(maintenance, gaps=dict.fromkeys(views, gap))
+    yield "branch maintenance", _in_maintenance("u1", "node-maintenance", remedy)
 
 
 def _of_member() -> Iterator[tuple[str, Fault]]:

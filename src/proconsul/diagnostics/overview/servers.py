@@ -11,8 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.overview.advice import advise
-from proconsul.diagnostics.overview.client import ProbeClient, ProbeResult
+from proconsul.diagnostics.client import SiteClient, SiteResponse
 from proconsul.diagnostics.overview.findings import Freshness, State, worst
 from proconsul.diagnostics.overview.server_rows import (
     AutopilotRow,
@@ -20,13 +19,14 @@ from proconsul.diagnostics.overview.server_rows import (
     Overview,
     ServerRow,
 )
+from proconsul.diagnostics.server_findings import advise
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.federation.status.collector import SERVERS_MAX
-from proconsul.federation.status.reports import Probe, ServerDetails
+from proconsul.federation.status.reports import ServerDetails
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
@@ -35,7 +35,7 @@ from proconsul.util.clock import rfc3339
 class ServerOverviews:
     """The overviews for one token. `wall` returns Unix seconds."""
 
-    def __init__(self, client: ProbeClient, wall: Callable[[], float] = time.time) -> None:
+    def __init__(self, client: SiteClient, wall: Callable[[], float] = time.time) -> None:
         self._client = client
         self._wall = wall
         self._last: dict[str, tuple[float, Overview]] = {}
@@ -44,13 +44,13 @@ class ServerOverviews:
     async def get(self, datacenter: str) -> Overview:
         """Returns the present overview, or the last one with its age if the datacenter is silent."""
         peers = await self._client.peers(datacenter)
-        findings: list[Probe] = []
+        findings: list[FindingRow] = []
         if peers.problem:
             # A server that has seen no leader since its start refuses even stale reads.
             details = (await self._client.details(datacenter, "")).value
             if details is None:
                 return self._last_known(datacenter, peers.problem)
-            peers = ProbeResult(details.peers[:SERVERS_MAX])
+            peers = SiteResponse(details.peers[:SERVERS_MAX])
             findings += details.findings
         overview, reported = await self._collect(datacenter, peers.value or [])
         rows = sorted(overview.servers, key=lambda row: not row.leader)
@@ -64,7 +64,7 @@ class ServerOverviews:
 
     async def _collect(
         self, datacenter: str, peers: list[RaftServer]
-    ) -> tuple[Overview, list[Probe]]:
+    ) -> tuple[Overview, list[FindingRow]]:
         """Returns the overview without advice, and the servers' own findings."""
         calls: list[Coroutine[Any, Any, Any]] = [
             self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter, stale=False),
@@ -107,7 +107,7 @@ class ServerOverviews:
 
 
 def _server(
-    peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
+    peer: RaftServer, health: ServerHealth | None, reply: SiteResponse[ServerDetails]
 ) -> ServerRow:
     state = _state(health, reply.problem)
     problem = reply.problem

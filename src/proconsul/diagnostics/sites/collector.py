@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from msgspec.structs import asdict, replace
@@ -12,18 +12,18 @@ from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
-from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import health, maintenance, routes
+from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
+from proconsul.domain.diagnosis.ordering import RankedFinding, ancestors, ranked_by_site
 from proconsul.domain.diagnosis.site_report import (
-    MAY_NAME_SERVICES,
     FindingsReport,
     FindingsRequest,
     RankedRow,
     SiteFindings,
     SiteReport,
+    concerned_site,
 )
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate, look_there
@@ -68,15 +68,24 @@ class SiteCollector:
         shown = [request.site] if request.site else sorted(results)
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
-        found = await self._of_sites(request, results, shown, known, authorizer)
+        found = await self._of_sites(request, results, shown, known)
         outages = await self._find_outages(reports, known, silent)
         outages = [outage for outage in outages if outage.site in shown]
-        may_read = await self._service_reader(request.token, authorizer, outages, reports)
+        named = {name for outage in outages for name in (outage.site, outage.caller_site)}
+        named.update(name for name in shown for row in found[name] if row.cause.may_name_services)
+        of_sites = await self._authorizers(request.token, authorizer, named, reports)
+        for name in shown:
+            found[name] = [_visible(row, authorizer, of_sites.get(name)) for row in found[name]]
+
+        def may_read(site: str, service: str) -> bool:
+            return site in of_sites and of_sites[site].service_read(service)
+
         for outage in outages:
             found[outage.site].append(outage.finding(may_read))
         last_seen = self._parts.recorder.last_seen
+        ranked = await compute(ranked_by_site, found)
         sites = (
-            _site(name, found[name], name in reports, last_seen.get(name, 0.0)) for name in shown
+            _site(name, ranked[name], name in reports, last_seen.get(name, 0.0)) for name in shown
         )
         return FindingsReport(self._context.datacenter, await compute(tuple, sites))
 
@@ -96,7 +105,7 @@ class SiteCollector:
             results = await self.watch.latest([self._context.datacenter])
         reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
         silent = {name for name, row in results.items() if row == NoReport()}
-        found = await self._of_sites(request, results, sorted(results), known, EVERYTHING)
+        found = await self._of_sites(request, results, sorted(results), known)
         for outage in await self._find_outages(
             reports, known, silent | self._parts.recorder.silent()
         ):
@@ -109,7 +118,6 @@ class SiteCollector:
         results: Mapping[str, SiteReport | NoReport],
         shown: Sequence[str],
         known: set[str],
-        authorizer: Authorizer,
     ) -> dict[str, list[Finding]]:
         """Returns the findings of the `shown` sites, apart from the outages of services."""
         primary = self._context.config.identity.primary_datacenter
@@ -123,11 +131,11 @@ class SiteCollector:
             if isinstance(result, NoReport):
                 found[name] += of_route or [self._absence(name, result)]
             else:
-                own = [self._own_finding(row, name, authorizer) for row in result.findings]
+                own = [self._own_finding(row, name) for row in result.findings]
                 found[name] += _merged(own, of_route)
         # A site that has never connected has no list, so the primary's list has what concerns it.
         for row in reports.get(primary, SiteReport()).about_others:
-            site = row.datacenter if row.datacenter in known else primary
+            site = concerned_site(row.datacenter, primary, primary, known)
             if site in found:
                 found[site].append(received(row, row.datacenter))
         return found
@@ -200,32 +208,21 @@ class SiteCollector:
         listed = {row.datacenter for row in record.members()}
         return {self._context.datacenter, *self._parts.recorder.datacenters(), *listed}
 
-    async def _service_reader(
-        self,
-        token: str,
-        authorizer: Authorizer,
-        outages: Sequence[Outage],
-        reports: Mapping[str, SiteReport],
-    ) -> Callable[[str, str], bool]:
-        """Returns whether the token may read a service in a site, as that site would decide it."""
+    async def _authorizers(
+        self, token: str, authorizer: Authorizer, sites: set[str], reports: Mapping[str, SiteReport]
+    ) -> dict[str, Authorizer]:
+        """Returns the token's permissions as each site would decide them, unless they are not known."""
         authorizers = {self._context.datacenter: authorizer}
-        sites = {name for outage in outages for name in (outage.site, outage.caller_site)}
         for name in sorted(sites & reports.keys() - authorizers.keys()):
             with suppress(ProconsulError):
                 authorizers[name] = await self._parts.tokens.resolve_in(
                     name, token, default_allow=reports[name].default_allow
                 )
-        return lambda site, service: site in authorizers and authorizers[site].service_read(service)
+        return authorizers
 
-    def _own_finding(self, row: FindingRow, site: str, authorizer: Authorizer) -> Finding:
+    def _own_finding(self, row: FindingRow, site: str) -> Finding:
         """Prefixes the machines in a remedy with their site, since many sites use the same names."""
         finding = received(row, site)
-        if finding.peer and not authorizer.peering_read():
-            remedy = investigate('ask again with a token that has peering = "read"')
-            return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
-        if finding.peer and row.cause in MAY_NAME_SERVICES and not authorizer.reads_all("service"):
-            remedy = investigate("ask again with a global token that reads all services")
-            return replace(finding, reason=finding.cause.description, remedy=remedy)
         if site == self._context.datacenter:
             return finding
         steps = (
@@ -255,32 +252,44 @@ class SiteCollector:
         return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=remedy)
 
 
+def _visible(finding: Finding, authorizer: Authorizer, of_site: Authorizer | None) -> Finding:
+    """Returns the finding without the peers and the services that the token may not read."""
+    if finding.peer and not authorizer.peering_read():
+        remedy = investigate('ask again with a token that has peering = "read"')
+        return replace(finding, peer="", reason=finding.cause.description, remedy=remedy)
+    return finding if of_site and of_site.reads_all("service") else finding.without_services()
+
+
 def _merged(own: Sequence[Finding], of_route: Sequence[Finding]) -> list[Finding]:
     """Combines the findings that a site reports with those of our probes.
 
-    If both have a cause, the site's finding is kept, unless only the probe shows that calls fail. For
-    example, a site reports a gateway in maintenance as a warning, and the probe finds that no other gateway
-    takes its calls. A probe's warning is added only if it can explain one of the site's findings.
+    If both have a cause, the site's finding is kept, because it has the precise remedy. But only the probe
+    may show that calls fail. For example, a site reports a gateway in maintenance as a warning, and the probe
+    finds that no other gateway takes its calls. A probe's warning is added only if it can explain one of the
+    site's findings.
     """
-    faults = {finding.cause for finding in of_route if finding.severity.is_fault}
-    kept = [finding for finding in own if finding.severity.is_fault or finding.cause not in faults]
+    faults = {finding.cause: finding for finding in of_route if finding.severity.is_fault}
+    kept = [
+        replace(finding, severity=probed.severity, fault=probed.fault)
+        if (probed := faults.get(finding.cause)) and not finding.severity.is_fault
+        else finding
+        for finding in own
+    ]
     reported = {finding.cause for finding in kept}
-    wanted = faults.union(*map(ancestors, reported)) - reported
+    wanted = set(faults).union(*map(ancestors, reported)) - reported
     return [*kept, *(finding for finding in of_route if finding.cause in wanted)]
 
 
 def _may_be_cut(report: SiteReport) -> bool:
     """Returns True if a broken route would explain one of the site's findings, or may follow from one."""
     causes = {cause_named(row.cause) for row in report.findings}
-    return any(
-        cause in maintenance.PLANNED or ancestors(cause) & {*routes.CUTS} for cause in causes
-    )
+    return any(cause.is_planned or ancestors(cause) & {*routes.CUTS} for cause in causes)
 
 
-def _site(name: str, findings: Sequence[Finding], reports: bool, seen_s: float) -> SiteFindings:
+def _site(name: str, ranked: Sequence[RankedFinding], reports: bool, seen_s: float) -> SiteFindings:
     rows = tuple(
         RankedRow(**asdict(FindingRow.of(finding)), follows_from=root.cause.code if root else "")
-        for finding, root in root_causes_first(findings)
+        for finding, root in ranked
     )
-    worst = min((row.severity for row in findings), key=lambda each: each.rank, default=None)
+    worst = min((row.finding.severity for row in ranked), key=lambda each: each.rank, default=None)
     return SiteFindings(name, reports, worst, rows, None if reports else rfc3339(seen_s))

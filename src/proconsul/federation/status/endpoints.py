@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.acl.resolver import TokenResolver
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import decode, encode
@@ -26,6 +27,7 @@ from proconsul.domain.federation.states import (
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage, report_timeout_s
 from proconsul.federation.status.reporter import StatusReporter
+from proconsul.federation.status.visibility import visible_report
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, HopError
@@ -127,11 +129,13 @@ class _ProbeReports:
     def __init__(
         self,
         context: ServerContext,
+        tokens: TokenResolver,
         reporter: StatusReporter,
         replicators: Mapping[str, Replicator],
         undecided: Callable[[], Iterable[tuple[str, set[str], bool]]],
     ) -> None:
         self._context = context
+        self._tokens = tokens
         self._reporter = reporter
         self._replicators = replicators
         self._undecided = undecided
@@ -148,15 +152,18 @@ class _ProbeReports:
         return await self._links[self._prepare(request)]
 
     async def for_caller(self, request: ServerReportRequest, call: Call) -> ServerReport:
-        """Returns the probe report, with the open choices of the services that the caller may read."""
+        """Returns the probe report, with only the services and open choices that the caller may read."""
         from proconsul.federation.status import documents
 
-        report = await self._reports[self._prepare(request)]
+        here = self._context.datacenter
+        shared = await self._reports[self._prepare(request)]
+        report = await compute(documents.decoded, shared)
+        filtered = await visible_report(report, here, call.authorizer, self._tokens, request.token)
         may_read = call.authorizer.service_read
         visible = [row for row in await self._choices if not row.service or may_read(row.service)]
-        if not visible:
-            return report
-        return await compute(documents.with_warnings, report, self._context.datacenter, visible)
+        if not visible and filtered == report:
+            return shared
+        return await compute(documents.with_warnings, filtered, here, visible)
 
     def _prepare(self, request: ServerReportRequest) -> Coverage:
         """Returns the key of the shared report for a request. Only known names make new keys."""
@@ -184,9 +191,9 @@ class _ProbeReports:
         probe = partial(self._reporter.probe, coverage, is_quiet=True)
         async with self._route_slots if coverage.towards else nullcontext():
             found = await documents.probe_report(self._context, probe, running)
-        probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
+        probes = len(found.probes)
         reporters = 1 if coverage.towards else len(self._context.membership.roles.topology.spokes)
-        is_spoke = self._context.datacenter in found.status.spokes
+        is_spoke = self._context.datacenter in found.spokes
         pause_s = reporters / REPORTS_PER_S_MAX if is_spoke else 0.0
         self._reports[coverage].fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX, pause_s)
         return documents.encoded(found)
@@ -205,6 +212,7 @@ class _ProbeReports:
 def reports(
     context: ServerContext,
     relay: ReportRelay,
+    tokens: TokenResolver,
     reporter: StatusReporter,
     replicators: Mapping[str, Replicator],
     raft: RaftNode,
@@ -214,9 +222,9 @@ def reports(
 ) -> Subsystem:
     """Returns the endpoints. The code that makes the reports is loaded with the first request.
 
-    `undecided()` yields the fields of a `NamesakeRow` for each service that needs a choice.
+    `undecided()` yields each service that needs a choice, with its datacenters and whether it fails over.
     """
-    probes = _ProbeReports(context, reporter, replicators, undecided)
+    probes = _ProbeReports(context, tokens, reporter, replicators, undecided)
 
     async def probe_report(request: ServerReportRequest, call: Call) -> ServerReport:
         own = partial(probes.for_caller, request, call)

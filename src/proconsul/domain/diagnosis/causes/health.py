@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.enrolment import namesakes
@@ -45,7 +46,7 @@ _DEAD_GATEWAY = (
     routes.SITE_SILENT,
 )
 
-AUTHORITY_INVALID = Cause(
+AUTHORITY_INVALID = PlainCause(
     "authority-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -61,15 +62,16 @@ AUTHORITY_INVALID = Cause(
     ),
     follows_from=(routes.CLOCK_SKEW, routes.BRANCH_ROOT_EXPIRED),
 )
-BRANCH_OBSTACLE = Cause(
+BRANCH_OBSTACLE = PlainCause(
     "branch-obstacle",
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "The federation has branches, but an agent or a setting does not confine them: Consul, an older"
     " proconsul, or a server without ACLs, the managed CA or mesh gateways.",
     investigate("upgrade or stop the agent that the reason names, or restore the setting"),
+    branch_may_report=True,
 )
-LEAF_INVALID = Cause(
+LEAF_INVALID = PlainCause(
     "leaf-invalid",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -77,13 +79,15 @@ LEAF_INVALID = Cause(
     wait("they are renewed automatically")
     + provided(NO_HELP, investigate("read the log of {node}")),
     follows_from=(AUTHORITY_INVALID,),
+    branch_may_report=True,
 )
-MACHINE_COPY = Cause(
+MACHINE_COPY = PlainCause(
     "machine-copy",
     Component.MACHINE,
     Severity.WARNING,
     "A copy of a running machine has started, and was fenced.",
     investigate("erase the copy, or follow docs/how-to/runbooks/copied-machine.md"),
+    branch_may_report=True,
 )
 CONFIGURATION_NOT_IN_FORCE = Cause(
     "configuration-not-in-force",
@@ -91,8 +95,9 @@ CONFIGURATION_NOT_IN_FORCE = Cause(
     Severity.CRITICAL,
     "An agent could not start with your files, and runs with their last working copy.",
     investigate("correct the file on that machine") + restart_agent(DATACENTER, [NODE]),
+    branch_may_report=True,
 )
-MACHINE_NAMESAKE = Cause(
+MACHINE_NAMESAKE = PlainCause(
     "machine-namesake",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -100,7 +105,7 @@ MACHINE_NAMESAKE = Cause(
     " replacement.",
     run("", "machines", "revoke", "-keep-invitation", "-key", "{key}", "{datacenter}/{node}"),
 )
-MACHINE_SILENT = Cause(
+MACHINE_SILENT = PlainCause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -111,23 +116,26 @@ MACHINE_SILENT = Cause(
     ),
     follows_from=(routes.SERVER_UNREACHABLE, routes.SERVER_DOWN, *_DEAD_GATEWAY),
     same_node=True,
+    branch_may_report=True,
 )
-MACHINE_LEFT = Cause(
+MACHINE_LEFT = PlainCause(
     "machine-left",
     Component.MACHINE,
     Severity.WARNING,
     "A listed machine has left gracefully. Leaving revokes nothing, so it may return.",
     provided(GONE, run("", "machines", "revoke", "{datacenter}/{node}")),
+    branch_may_report=True,
 )
-MACHINE_LOCKED_OUT = Cause(
+MACHINE_LOCKED_OUT = PlainCause(
     "machine-locked-out",
     Component.MACHINE,
     Severity.CRITICAL,
     "A machine is alive in gossip, but TLS or RPC with it fails, or its servers do not list it.",
     wait("certificates are renewed automatically") + _ENROL,
     follows_from=(*routes.CUTS, AUTHORITY_INVALID),
+    branch_may_report=True,
 )
-MACHINE_TOKEN = Cause(
+MACHINE_TOKEN = PlainCause(
     "machine-token",
     Component.MACHINE,
     Severity.CRITICAL,
@@ -135,6 +143,7 @@ MACHINE_TOKEN = Cause(
     wait("a listed machine regains its tokens automatically") + _ENROL,
     follows_from=(routes.GATEWAY_TOKEN,),
     same_node=True,
+    branch_may_report=True,
 )
 PROXY_TOKEN = Cause(
     "proxy-token",
@@ -143,16 +152,18 @@ PROXY_TOKEN = Cause(
     "A proxy's token was deleted, perhaps by a restore, so its Envoy keeps the last"
     " intentions that it received.",
     (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
+    branch_may_report=True,
 )
-MACHINE_GATEWAY = Cause(
+MACHINE_GATEWAY = PlainCause(
     "machine-gateway",
     Component.GATEWAY,
     Severity.CRITICAL,
     "A machine with the role `gateway` has no healthy gateway.",
     (Step(Action.RESTART_GATEWAY, DATACENTER, (NODE,)), *_ENROL),
     follows_from=(*_DEAD_GATEWAY, routes.NO_GATEWAY, routes.SERVERS_NOT_EXPOSED),
+    branch_may_report=True,
 )
-GATEWAY_UNHEALTHY = Cause(
+GATEWAY_UNHEALTHY = PlainCause(
     "gateway-unhealthy",
     Component.GATEWAY,
     Severity.WARNING,
@@ -160,14 +171,14 @@ GATEWAY_UNHEALTHY = Cause(
     investigate("start its Envoy and its agent, or deregister it"),
     reported_as="unhealthy",
 )
-TWO_PRIMARIES = Cause(
+TWO_PRIMARIES = PlainCause(
     "two-primaries",
     Component.CONFIGURATION,
     Severity.CRITICAL,
     "Two datacenters act as the primary, and the changes in one of them will be lost.",
     _AWAIT_EXCHANGE,
 )
-PRIMARY_DIFFERS = Cause(
+PRIMARY_DIFFERS = PlainCause(
     "primary-differs",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -175,7 +186,7 @@ PRIMARY_DIFFERS = Cause(
     _AWAIT_EXCHANGE,
     follows_from=(TWO_PRIMARIES,),
 )
-GATEWAYS_DIFFER = Cause(
+GATEWAYS_DIFFER = PlainCause(
     "gateways-differ",
     Component.GATEWAY,
     Severity.CRITICAL,
@@ -183,7 +194,7 @@ GATEWAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-ROOTS_DIFFER = Cause(
+ROOTS_DIFFER = PlainCause(
     "roots-differ",
     Component.CERTIFICATE,
     Severity.CRITICAL,
@@ -191,14 +202,14 @@ ROOTS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-REVOCATIONS_DIFFER = Cause(
+REVOCATIONS_DIFFER = PlainCause(
     "revocations-differ",
     Component.MACHINE,
     Severity.CRITICAL,
     "Two servers know different revocations or removals.",
     _AWAIT_EXCHANGE,
 )
-RELAYS_DIFFER = Cause(
+RELAYS_DIFFER = PlainCause(
     "relays-differ",
     Component.CONFIGURATION,
     Severity.CRITICAL,
@@ -206,22 +217,23 @@ RELAYS_DIFFER = Cause(
     _AWAIT_EXCHANGE,
     follows_from=routes.CUTS,
 )
-UNCHECKED = Cause(
+UNCHECKED = PlainCause(
     "not-checked",
     Component.DATACENTER,
     Severity.UNKNOWN,
     "A server or the leader did not report on its health.",
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
+    branch_may_report=True,
 )
-SITE_UNREPORTED = Cause(
+SITE_UNREPORTED = PlainCause(
     "site-unreported",
     Component.DATACENTER,
     Severity.UNKNOWN,
     "A site does not report its findings, and no fault of its route is known.",
     investigate("replace the servers of {datacenter} with proconsul, or monitor them directly"),
 )
-RELEASE_OUTDATED = Cause(
+RELEASE_OUTDATED = PlainCause(
     "release-outdated",
     Component.DATACENTER,
     Severity.CRITICAL,
@@ -257,14 +269,14 @@ NAMESAKES = Cause(
         ),
     ),
 )
-PROMOTION_CONFLICTS = Cause(
+PROMOTION_CONFLICTS = PlainCause(
     "promotion-conflicts",
     Component.REPLICATION,
     Severity.NOTE,
     "Some rows differed from those of a new primary, and were saved.",
     investigate("review them with `proconsul federation conflicts`"),
 )
-INTENTION_DATACENTER = Cause(
+INTENTION_DATACENTER = PlainCause(
     "intention-datacenter",
     Component.INTENTIONS,
     Severity.WARNING,
@@ -273,7 +285,7 @@ INTENTION_DATACENTER = Cause(
     investigate("correct or delete these intentions, which `proconsul intention list` shows")
     + provided("the site is planned", investigate("invite it, which ends this warning")),
 )
-SINGLE_GATEWAY = Cause(
+SINGLE_GATEWAY = PlainCause(
     "single-gateway",
     Component.GATEWAY,
     Severity.NOTE,

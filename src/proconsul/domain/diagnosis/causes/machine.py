@@ -12,6 +12,7 @@ from proconsul.domain.diagnosis.findings import (
     SERVICE,
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -176,13 +177,14 @@ EXTERNAL_FAILS = Cause(
         " other values for -external, -check or the -tls options"
     ),
 )
-SERVICE_NOT_RESTORED = Cause(
+SERVICE_NOT_RESTORED = PlainCause(
     "service-not-restored",
     Component.SERVICES,
     Severity.WARNING,
     "A machine lacks a service that was added to its predecessor.",
     _run("proconsul", "services", "restore")
     + provided("a service is no longer needed", _run("proconsul", "services", "remove", "ID")),
+    branch_may_report=True,
 )
 CHECK_FAILS = Cause(
     "local-check-fails",

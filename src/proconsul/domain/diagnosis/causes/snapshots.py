@@ -9,13 +9,14 @@ from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
     investigate,
 )
 
-FAIL = Cause(
+FAIL = PlainCause(
     "snapshots-fail",
     Component.SNAPSHOTS,
     Severity.WARNING,
@@ -25,14 +26,18 @@ FAIL = Cause(
         " `snapshot_agent.snapshot.local_scratch_path` (by default /tmp) are writable and"
         " have free space"
     ),
+    is_upkeep=True,
+    branch_may_report=True,
 )
-OVERDUE = Cause(
+OVERDUE = PlainCause(
     "snapshots-overdue",
     Component.SNAPSHOTS,
     Severity.WARNING,
     "The last good snapshot is older than two intervals.",
     investigate("check that a server with `snapshot_agent` leads, and that the storage responds"),
     follows_from=(routes.NO_LEADER,),
+    is_upkeep=True,
+    branch_may_report=True,
 )
 UNSCHEDULED = Cause(
     "snapshots-unscheduled",
@@ -50,6 +55,7 @@ UNENCRYPTED = Cause(
         "create a key with `age-keygen` on another machine, add its public key to"
         " `snapshot_agent.snapshot.encrypt_to` on every server, and reload them"
     ),
+    is_tolerated=True,
 )
 ARCHIVE_SLOW = Cause(
     "snapshot-archive-slow",

@@ -8,8 +8,8 @@ from __future__ import annotations
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
-    Cause,
     Component,
+    PlainCause,
     Severity,
 )
 from proconsul.domain.federation.remedies import (
@@ -23,15 +23,17 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.operator import incidents
 
-DISK_LOW = Cause(
+DISK_LOW = PlainCause(
     "disk-low",
     Component.SERVERS,
     Severity.WARNING,
     "A server's data directory has little free space, which is critical once the reserve is"
     " used up.",
     (Step(Action.FREE_DISK, DATACENTER, (NODE,)),),
+    is_upkeep=True,
+    branch_may_report=True,
 )
-STALLED = Cause(
+STALLED = PlainCause(
     "server-stalled",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -40,23 +42,26 @@ STALLED = Cause(
     + provided(NO_HELP, restart_agent(DATACENTER, [NODE])),
     follows_from=(DISK_LOW,),
     same_node=True,
+    branch_may_report=True,
 )
-STATE_DIFFERS = Cause(
+STATE_DIFFERS = PlainCause(
     "state-differs",
     Component.SERVERS,
     Severity.CRITICAL,
     "The states of two servers differ, or a server's data were damaged and nobody has"
     " acknowledged it.",
     investigate(f"follow {incidents.RUNBOOK}"),
+    branch_may_report=True,
 )
-SERVER_AWAITED = Cause(
+SERVER_AWAITED = PlainCause(
     "server-awaited",
     Component.SERVERS,
     Severity.CRITICAL,
     "A server has lost its state, and the latest writes may be only on one that does not respond.",
     investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
+    branch_may_report=True,
 )
-OTHER_CLUSTER = Cause(
+OTHER_CLUSTER = PlainCause(
     "other-cluster",
     Component.SERVERS,
     Severity.CRITICAL,
@@ -64,18 +69,21 @@ OTHER_CLUSTER = Cause(
     investigate(
         "stop the server whose cluster is not this datacenter's, and correct its retry_join"
     ),
+    branch_may_report=True,
 )
-OTHER_GENERATION = Cause(
+OTHER_GENERATION = PlainCause(
     "other-generation",
     Component.SERVERS,
     Severity.CRITICAL,
     "A server has missed a recovery of its datacenter.",
     wait("the earlier generation sets its data aside once the later one has a leader"),
+    branch_may_report=True,
 )
-DATA_SET_ASIDE = Cause(
+DATA_SET_ASIDE = PlainCause(
     "data-set-aside",
     Component.SERVERS,
     Severity.NOTE,
     "A server keeps the data of another history, which may have writes that its datacenter lacks.",
     investigate("review and delete it, as docs/how-to/runbooks/damaged-data.md describes"),
+    branch_may_report=True,
 )
