@@ -17,6 +17,7 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.root_renewal import PROBATION_S
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
@@ -27,7 +28,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import PROBATION_S, ExpiryClock
+from proconsul.server.expiry import ExpiryClock
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary
 from proconsul.settings.services import Connect

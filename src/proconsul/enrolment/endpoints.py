@@ -106,12 +106,18 @@ class _Endpoints:
         return await self._auto_config.enrol(request)
 
     async def roots(self, _request: Empty, _call: Call) -> str:
-        """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
-        return (
-            "".join(self._tls.authority_pems)
-            if self._tls and self._context.config.agent_ca.enabled
-            else ""
-        )
+        """Returns this server's own trust bundle, which it has even before its datacenter has a leader.
+
+        It adds the roots that these have renewed, for the machines whose invitations pin only those.
+        """
+        if not (self._tls and self._context.config.agent_ca.enabled):
+            return ""
+        from proconsul.pki.pins import pinned_roots, renewed_pin  # it loads the X.509 library
+
+        record = self._context.membership.current
+        renewed = [renewed_pin(root.certificate) for root in record.trust.roots]
+        retired = "".join(record.known_roots()) if any(renewed) else ""
+        return "".join((*self._tls.authority_pems, *pinned_roots(retired, [*filter(None, renewed)])))
 
     async def site(self, request: SiteRequest, call: Call) -> Site:
         self._require_acl_write(call)

@@ -36,7 +36,7 @@ from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways
-from proconsul.pki.pins import pin_of
+from proconsul.pki.pins import invitation_pins, pin_of
 from proconsul.server.context import ServerContext
 from proconsul.server.expiry import ExpiryClock
 
@@ -255,7 +255,7 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
 
 def _invalidity(context: ServerContext, invitation: inv.Invitation) -> rules.Invalidity | None:
     def pins() -> Iterator[bytes]:
-        yield from map(pin_of, trusted_roots(context))
+        yield from invitation_pins(trusted_roots(context))
 
     record = context.membership.refresh()
     return rules.find_invalidity(record, invitation, pins=pins(), now_ns=context.unix_ns())

@@ -32,6 +32,7 @@ from proconsul.pki.certificates import (
     pem_of,
     public_key_of,
 )
+from proconsul.pki.pins import pin_of
 
 BACKDATE = timedelta(hours=1)
 """Certificates are valid from this long before they are issued, because clocks differ."""
@@ -62,17 +63,25 @@ def key_id_of(certificate: x509.Certificate) -> str:
     return key_id(public_key_of(certificate)).hex()
 
 
-def create_root(generation: int, now: datetime, previous: Signer | None = None) -> Signer:
+def create_root(
+    generation: int, now: datetime, previous: Signer | None = None, *, renews: Root | None = None
+) -> Signer:
     """Returns a new root.
 
     `previous` cross-signs it, so that a peer that knows only an earlier root accepts the new certificates.
     That does not make anybody accept old certificates.
+
+    `renews` is the root that it replaces only because of its age. The subject then has that root's hash.
     """
     key = new_key()
     public = load_key(key).public_key()
     own_id = key_id(public).hex()
     number = x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))
-    subject = x509.Name([*common_name(f"{MANAGED_CA_NAME} {own_id[:16]}"), number])
+    attributes = [*common_name(f"{MANAGED_CA_NAME} {own_id[:16]}"), number]
+    if renews:
+        renewed = pin_of(renews.certificate).hex()
+        attributes.append(x509.NameAttribute(NameOID.DN_QUALIFIER, renewed))
+    subject = x509.Name(attributes)
     builder = _builder(
         subject=subject, issuer=subject, public=public, now=now, end=_end(now, previous), is_ca=True
     )

@@ -9,12 +9,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
+from proconsul.domain.root_renewal import PROBATION_S, ClockJump, LeaderClock
 from proconsul.pki.ca import PLAUSIBLE_FROM
 
 PLAUSIBLE_FROM_NS = int(PLAUSIBLE_FROM.timestamp()) * 10**9
-PROBATION_S = 3 * 3600.0
-"""A new leader cannot tell a wrong clock from a long absence. It believes its clock after this time, so that
-a site that is switched off every night still deletes its old roots."""
 JUMP_S_MIN = 10.0
 JUMPS_MAX = 64
 
@@ -42,6 +40,15 @@ class ExpiryClock:
             self._jumps.append((now, self._offset_s))
         self._offset_s = offset_s
         return self._now_ns
+
+    def history(self) -> LeaderClock:
+        """Reads the wall clock, and returns it with what this leader has seen of it."""
+        now_s = self.read() / 1e9
+        now = self._monotonic()
+        jumps = (
+            ClockJump(now - noticed, self._offset_s - offset_s) for noticed, offset_s in self._jumps
+        )
+        return LeaderClock(now_s, now - self._began, tuple(jumps))
 
     def has_ended(self, ends_ns: int, lifetime_ns: int) -> bool:
         """Returns True if a period that ends at this Unix time is over, even without the recent jumps.

@@ -86,12 +86,12 @@ def show_status(parsed: Parsed) -> int:
 )
 def rotate(parsed: Parsed) -> None:
     """Replaces the agents' managed CA, and the certificate of every agent, in all
-    datacenters and without restarts. The servers do the work. If a rotation is in progress,
-    the command follows that one. It needs operator = "write".
+    datacenters and without restarts. The servers do the work. If an operator's rotation is in
+    progress, the command follows that one. It needs operator = "write".
 
     $ proconsul tls ca rotate
 
-    It waits for every agent. To go on without a dead agent and a dead datacenter:
+    It waits three hours for every agent. To go on without a dead agent and a dead datacenter:
 
     $ proconsul tls ca rotate -skip dc1/web7 -skip dc3
     """
@@ -99,8 +99,9 @@ def rotate(parsed: Parsed) -> None:
     skip = ",".join(parsed["skip"])
     with error_prefix("Error rotating the agents' CA"):
         status = _read_status(client)
-        if status.phase == "stable":
-            if not client.operator.rotate_agent_ca(replaces=status.roots[0], skip=skip):
+        is_new = status.phase == "stable" or status.is_renewal
+        if is_new:
+            if not client.operator.rotate_agent_ca(replaces=status.roots[-1], skip=skip):
                 raise CommandError("the root has just changed; see `proconsul tls ca status`")
             out("The rotation has started. It continues if this command is interrupted.")
         else:
@@ -114,7 +115,7 @@ def rotate(parsed: Parsed) -> None:
             with error_prefix("The rotation has started, but its status cannot be read"):
                 out_result(parsed, to_builtins(_read_status(client)))
         return
-    old = status.roots[:-1] if status.phase != "stable" else status.roots
+    old = status.roots if is_new else status.roots[:-1]
     status = _follow(client, time.monotonic() + parsed["timeout"])
     if status.roots[0] in old:
         raise CommandError("The rotation was lost by a promotion or a restore. Run it again.")

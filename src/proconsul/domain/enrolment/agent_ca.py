@@ -314,3 +314,5 @@ class RotationStatus(GoStruct, frozen=True):
     skipped: tuple[Awaited, ...] = ()
     offline: tuple[str, ...] = ()
     """The often offline datacenters that do not answer. They are in neither list."""
+    is_renewal: bool = False
+    """True if the servers have made the newest root by themselves, because its predecessor was due."""

@@ -233,6 +233,11 @@ class Membership(Struct, frozen=True):
         rows = sorted(self.endorsements.values(), key=lambda row: (row.rank, row.id))
         return tuple(rows[-ENDORSEMENTS_SHOWN:])
 
+    def known_roots(self) -> tuple[str, ...]:
+        """Returns the certificates of the agents' roots, including the retired ones in endorsements."""
+        states = self.trust, *(row.trust for row in self.endorsements.values())
+        return tuple(sorted({root.certificate for trust in states for root in trust.roots}))
+
     def machine(self, datacenter: str, node: str, key_id: str) -> ListedMachine | None:
         """Returns the row of a key under a name, whether or not it is still active."""
         return self.machines.get(f"{datacenter}/{node.lower()}/{key_id}")

@@ -13,6 +13,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
+    from proconsul.domain.diagnosis.findings import Finding
     from proconsul.net.tls_config import TlsContexts
     from proconsul.raft.node import RaftNode
     from proconsul.server.context import ServerContext
@@ -25,7 +26,7 @@ def agent_ca(
     """Returns the subsystem."""
     data_dir = context.config.state_dir
     if not context.config.agent_ca.enabled or tls is None or data_dir is None:
-        return _disabled(context)
+        return replace(_disabled(context), findings=partial(_warnings, context, tls))
     # These load the X.509 library.
     from proconsul.enrolment.agent_ca import readmission
     from proconsul.enrolment.agent_ca.following import TrustFollower
@@ -59,12 +60,24 @@ def agent_ca(
             "agent-ca-trust": follower.run,
             "agent-ca-mark": signers.mark_state,
         },
-        primary_routines={"agent-ca-rotation": rotation.run},
+        primary_routines={
+            "agent-ca-rotation": rotation.run,
+            "agent-ca-renewal": rotation.renew_forever,
+        },
         loops={
             "agent-ca-watch": signers.watch,
             "agent-ca-snapshot": partial(signers.keep_in_snapshot, raft),
         },
+        findings=partial(_warnings, context, tls),
     )
+
+
+def _warnings(context: ServerContext, tls: TlsContexts | None) -> list[Finding]:
+    if tls is None:
+        return []
+    from proconsul.enrolment.agent_ca.expiry import root_warnings  # It loads the X.509 library.
+
+    return root_warnings(context, tls)
 
 
 def _disabled(context: ServerContext) -> Subsystem:

@@ -1,13 +1,14 @@
 """Rotates the root of the agents' CA. The primary's leader drives it through the phases of `Phase`.
 
 The phase is part of `Trust`, which is in the membership record. So a new leader resumes a rotation, and so
-does a new primary. Only an operator starts one.
+does a new primary. An operator starts one, or the leader when the root is due (ADR 93).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -16,6 +17,7 @@ from proconsul.domain.enrolment.agent_ca import (
     Awaited,
     Phase,
     Progress,
+    Root,
     RotateRequest,
     RotationStatus,
     Trust,
@@ -23,14 +25,17 @@ from proconsul.domain.enrolment.agent_ca import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.unrelated_branches import trust_without
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.enrolment.agent_ca.expiry import life_of
 from proconsul.enrolment.agent_ca.following import TrustFollower
 from proconsul.enrolment.agent_ca.signing import ca_state, commit_trust, update_state
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import utc
+from proconsul.pki.pins import renewed_pin
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
+from proconsul.server.root_timer import RootTimer
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 
@@ -40,6 +45,9 @@ POLL_S = 1.0
 PROGRESS_S = 5.0
 GRACE_S = 20.0
 """How long branches and often offline datacenters may hold a phase back. They then catch up by themselves."""
+ABSENCE_S = 3 * 3600.0
+"""The same for all other datacenters and machines. It fits into the day of a hub that is off at night."""
+LOOK_S = 3600.0
 
 
 class Rotation:
@@ -50,6 +58,8 @@ class Rotation:
         self._follower = follower
         self._grace: tuple[tuple[int, ...], float] = (), 0.0
         """The `Trust.progress` at which only such sites were awaited, and the loop's time when that ends."""
+        self._awaited_since: tuple[tuple[int, ...], float] = (), 0.0
+        """The `Trust.progress` at which anybody is awaited, and the loop's time when that began."""
         self._branch_reports: dict[str, tuple[Progress, float]] = {}
         """The last report of each branch, with the loop's time of its arrival."""
 
@@ -66,12 +76,13 @@ class Rotation:
         excused = self._context.membership.roles.often_offline
         offline = sorted(name for name in excused if isinstance(reports.get(name), Refusal))
         present = {name: report for name, report in reports.items() if name not in offline}
-        return replace(_evaluate(trust, present), offline=tuple(offline))
+        return replace(_evaluate(trust, present), offline=tuple(offline), is_renewal=_is_renewal(trust))
 
     async def rotate(self, request: RotateRequest, call: Call) -> bool:
         """Starts a rotation, or adds to the names that the running one skips.
 
-        A rotation starts again if no datacenter that responds has a key under its new root.
+        A rotation starts again if no datacenter that responds has a key under its new root. So does a
+        renewal, because the operator may distrust its key, or want to void the invitations.
         """
         call.authorizer.require("operator:write")
         skip = {name.lower() for name in request.skip}
@@ -81,12 +92,33 @@ class Rotation:
             trust = self._trust()
             if trust.phase is Phase.STABLE and request.replaces != trust.signing_root.key_id:
                 return False
-            if trust.phase is Phase.STABLE or await self._has_lost_root(trust):
+            if trust.phase is Phase.STABLE or _is_renewal(trust) or await self._has_lost_root(trust):
                 trust = await self._begin(trust)
             await commit_trust(self._context, replace(trust, skipped=(*trust.skipped, *skip)))
         if ca_state(self._context).trust.signing_root == trust.signing_root:
             await self._follower.take_step()
         return True
+
+    async def renew_forever(self) -> None:
+        """A leader routine of the primary. It starts a rotation when the root is due."""
+        timer = RootTimer(self._context)
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                await self._renew(timer)
+            except (ProconsulError, TimeoutError) as error:
+                log.error("cannot renew the agents' root, will retry: %s", error)
+
+    async def _renew(self, timer: RootTimer) -> None:
+        root = self._trust().signing_root
+        if not await timer.is_due(life_of(root)):
+            return
+        async with self._follower.lock:
+            trust = self._trust()
+            is_settled = trust.phase is Phase.STABLE and trust.signing_root == root
+            # Absent sites can verify only a root that its predecessor has cross-signed.
+            if is_settled and ca_state(self._context).signer(root):
+                await commit_trust(self._context, await self._begin(trust, renews=root))
 
     async def _has_lost_root(self, trust: Trust) -> bool:
         if ca_state(self._context).signer(trust.roots[-1]):
@@ -109,13 +141,13 @@ class Rotation:
                 " as `proconsul tls ca status` lists them"
             )
 
-    async def _begin(self, trust: Trust) -> Trust:
+    async def _begin(self, trust: Trust, renews: Root | None = None) -> Trust:
         """Stores the key of a new root, and returns the state that announces it."""
         context = self._context
         state = ca_state(self._context)
         previous = state.signer(trust.signing_root) or state.signer(state.trust.signing_root)
         root = agent_ca.create_root(
-            trust.roots[-1].generation + 1, utc(context.unix_ns()), previous
+            trust.roots[-1].generation + 1, utc(context.unix_ns()), previous, renews=renews
         )
         await update_state(context, lambda old: replace(old, signers=(*old.signers, root)))
         log.info("rotating the agents' CA: root=%s", root.key_id[:16])
@@ -124,6 +156,7 @@ class Rotation:
     async def run(self) -> None:
         """A leader routine of the primary. It ends each phase once nobody is awaited."""
         membership = self._context.membership
+        self._awaited_since = (), 0.0
         while True:
             record = membership.refresh()
             if record.trust.phase is Phase.STABLE:
@@ -139,16 +172,29 @@ class Rotation:
         left_behind = dispensable.intersection(trust.skipped)
         waiting = _evaluate(trust, await self._progress(trust, left_behind)).waiting
         awaited = {row.name.partition("/")[0] for row in waiting}
-        if not awaited <= dispensable or (awaited and not self._has_grace_ended(trust)):
+        if not awaited <= dispensable:
+            if not self._has_waited_enough(trust, waiting):
+                return
+            machines = {row.name for row in waiting if row.name.partition("/")[0] not in dispensable}
+            awaited = machines | (awaited & dispensable)
+        elif awaited and not self._has_grace_ended(trust):
             return
         async with self._follower.lock:
             # A branch could announce one signer after another.
             if trust_without(self._trust(), branches) == trust_without(trust, branches):
                 if awaited:
-                    log.warning("the rotation goes on without these sites: %s", sorted(awaited))
+                    log.warning("the rotation goes on without these: %s", sorted(awaited))
                     trust = replace(trust, skipped=(*trust.skipped, *awaited))
                 await commit_trust(self._context, trust.advanced())
                 log.info("rotation of the agents' CA: phase=%s", trust.advanced().phase)
+
+    def _has_waited_enough(self, trust: Trust, waiting: Sequence[Awaited]) -> bool:
+        """Returns True after `ABSENCE_S`, unless the primary itself cannot carry out the phase."""
+        now = asyncio.get_running_loop().time()
+        is_ready = all(row.name != self._context.datacenter for row in waiting)
+        if self._awaited_since[0] != trust.progress or not is_ready:
+            self._awaited_since = trust.progress, now
+        return now - self._awaited_since[1] >= ABSENCE_S
 
     def _has_grace_ended(self, trust: Trust) -> bool:
         now = asyncio.get_running_loop().time()
@@ -197,6 +243,10 @@ class Rotation:
             return None
         is_recent = asyncio.get_running_loop().time() < received_at + POLL_S
         return report if is_recent or not report.waiting else None
+
+
+def _is_renewal(trust: Trust) -> bool:
+    return any(renewed_pin(root.certificate) for root in trust.roots[-1:])
 
 
 def _can_sign(trust: Trust, report: Progress | Refusal) -> bool:

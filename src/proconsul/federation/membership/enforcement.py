@@ -49,10 +49,7 @@ def _roots_for_skipped(record: Membership) -> tuple[str, ...]:
     It can then return by its listed keys. A retired root admits no other key.
     """
     skipped = {name for name in record.trust.skipped if "/" not in name} - record.roles.removed
-    if not (skipped and record.machines):
-        return ()
-    states = record.trust, *(row.trust for row in record.endorsements.values())
-    return tuple(sorted({root.certificate for trust in states for root in trust.roots}))
+    return record.known_roots() if skipped and record.machines else ()
 
 
 async def keep_out(

@@ -29,7 +29,7 @@ from proconsul.mesh.ca.leaf_holders import list_addresses, note_holder, reap_hol
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.recorded import record_roots_forever
-from proconsul.mesh.ca.renewal import RootRenewal, renew_forever
+from proconsul.mesh.ca.renewal import renew_root_forever, root_warnings
 from proconsul.mesh.ca.requesters import attribute, publish_revoked_forever, record_leaf
 from proconsul.mesh.ca.secondary import SecondaryCa
 from proconsul.mesh.ca.signing import LeafSigner
@@ -261,10 +261,11 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         prepare=prepare,
         leader_routines=routines,
         primary_routines={
-            "ca-renewal": partial(renew_forever, authority, RootRenewal(authority).renew),
+            "ca-renewal": partial(renew_root_forever, authority),
             "ca-handover": partial(hand_over, partial(sign_with_root, authority)),
         },
         secondary_routines={"ca": partial(run_outside_primary, authority, secondary)},
         loops=loops,
         replicators={"ca-roots": secondary.replicator},
+        findings=partial(root_warnings, authority),
     )

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from proconsul.domain.errors import ConnectDisabledError
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.provider import cross_signed
 from proconsul.pki.certificates import facts_of
@@ -22,6 +22,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
+from proconsul.server.root_timer import other_datacenters
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -114,13 +115,9 @@ async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] |
     """
     if context.is_branch:
         return {}
-    # A server that has just started knows the others only by their federation states.
-    names = {state.datacenter for state in context.store.federation.all().value}
-    routed = await context.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
+    names = await other_datacenters(context)
     roles = context.membership.roles
-    others = sorted(
-        names.union(routed or ()) - {context.datacenter, *roles.branches, *roles.removed}
-    )
+    others = sorted(names - roles.branches)
     responses = await gather_in_order(*(_roots_in(context, name) for name in others))
     return {
         name: roots

@@ -1,4 +1,7 @@
-"""The leader's loop that replaces the CA's own certificates by the rule of `util.validity`."""
+"""The leader's loop that replaces the CA's own certificates when they are due.
+
+`util.validity` has the rule for intermediates, and `domain.root_renewal` the one for roots.
+"""
 
 from __future__ import annotations
 
@@ -6,21 +9,30 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.diagnosis.causes.certificates import ROOT_NOT_RENEWED
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.root_renewal import RootLife
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.rotation import replace_root
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.certificates import facts_of, utc
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.wall_clock import until_clock_jumps
+from proconsul.server.context import ServerContext
+from proconsul.server.root_timer import RootTimer
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
+from proconsul.util.validity import WARN_BEFORE
 
 log = logging.getLogger("proconsul.connect.ca")
 
 LOOK_S = 3600.0
 RETRY_S_MIN = 1.0
 RETRY_S_MAX = 30.0
-WATCH_S = 3600.0
-"""A leader believes that a root has expired if its clock has not jumped for this long before."""
-DRIFT_S_MAX = 60.0
+CHECKS_IN_PROBATION = 3
 
 
 async def renew_forever(
@@ -42,50 +54,88 @@ async def renew_forever(
             await authority.reconfigured.wait(min(wait_s or backoff.fail(), LOOK_S))
 
 
-class RootRenewal:
-    """Replaces the root of a primary or a branch when it expires while this server leads.
+async def renew_root_forever(authority: CertificateAuthority) -> None:
+    """The routine of the primary's leader."""
+    await renew_forever(authority, RootRenewal(authority).renew)
 
-    A root that is invalid after a start or a jump of the clock stays, because the clock is more likely to
-    be wrong, and a replacement deletes the key. So does one from the operator or in Vault.
-    `federation status` reports all of these.
+
+class RootRenewal:
+    """Rotates the root of a primary or a branch when it is due. Each leader routine creates its own.
+
+    A `PrivateKey` in the settings stays, and gets a new certificate. Otherwise the root gets a new key.
     """
 
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority = authority
-        self._watched_id = ""
-        self._ends_at = 0.0
-        """When the root with `_watched_id` is expected to expire, by the loop's clock."""
+        self._timer = RootTimer(authority.context)
 
     async def renew(self) -> float:
         """Returns the seconds until the next check. Raises `ProconsulError`."""
         authority = self._authority
-        async with authority.changing:
-            config = authority.config
-            root = authority.context.store.connect.active_root().value
-            if (
-                not (config and root)
-                or authority.vault_provider()
-                or authority.provider().config.root_cert
-            ):
-                return LOOK_S
-            validity = facts_of(root.root_cert).validity
-            now_s = authority.context.unix_ns() / 1e9
-            left_s = validity.ends_s - now_s
-            ends_at = asyncio.get_running_loop().time() + left_s
-            if not (fault := validity.fault(now_s)):
-                if left_s >= min(WATCH_S, authority.provider().config.root_ttl_ns / 2e9):
-                    self._watched_id = root.id
-                    self._ends_at = ends_at
-                return left_s
-            is_expected = root.id == self._watched_id and abs(ends_at - self._ends_at) < DRIFT_S_MAX
-            if left_s > 0 or not is_expected:
+        if (root := self._renewable()) is None:
+            return LOOK_S
+        if not await self._timer.is_due(root, has_consul=_has_consul(authority.context)):
+            if root.ends_s <= authority.context.unix_ns() / 1e9:
                 log.error(
-                    "the CA's root %s: correct this server's clock or, if that is right, rotate"
-                    " the root with `proconsul connect ca rotate`: root=%s",
-                    fault,
+                    "the CA's root has expired: correct this server's clock or, if that is right,"
+                    " rotate the root with `proconsul connect ca rotate`: root=%s",
                     root.id,
                 )
-                return LOOK_S
-            log.warning("replacing the CA's root, which %s: root=%s", fault, root.id)
-            await replace_root(authority, config, config)
-            return 0.0
+            return max(RETRY_S_MIN, root.probation_s / CHECKS_IN_PROBATION)
+        async with authority.changing:
+            if (config := authority.config) and self._renewable() == root:
+                log.info("renewing the CA's root: root=%s", root.id)
+                # The flag of an earlier forced change would interrupt calls now.
+                await replace_root(
+                    authority, replace(config, force_without_cross_signing=False), config
+                )
+        return 0.0
+
+    def _renewable(self) -> RootLife | None:
+        """Returns the active root if we have generated it, and no handover to it is pending."""
+        authority = self._authority
+        if (root := _active_life(authority)) is None:
+            return None
+        return None if _why_manual(authority) or authority.previous_signer() else root
+
+
+def root_warnings(authority: CertificateAuthority) -> list[Finding]:
+    """Warns of this datacenter's root in its last year, until the warning of all certificates begins."""
+    context = authority.context
+    now_s = context.unix_ns() / 1e9
+    root = _active_life(authority) if authority.has_own_root else None
+    if not (root and root.needs_warning(now_s)) or root.ends_s - now_s < WARN_BEFORE.total_seconds():
+        return []
+    name = context.datacenter
+    ending = f"the mesh's root in {name} ends on {utc(int(root.ends_s) * 10**9):%F}"
+    if why := _why_manual(authority):
+        remedy = investigate("set another root with `proconsul connect ca set-config`")
+        return [ROOT_NOT_RENEWED.found(f"{ending}, and {why}", datacenter=name, remedy=remedy)]
+    why = "servers of Consul delay its renewal" if _has_consul(context) else "its renewal is overdue"
+    return [ROOT_NOT_RENEWED.found(f"{ending}, and {why}", datacenter=name)]
+
+
+def _active_life(authority: CertificateAuthority) -> RootLife | None:
+    root = authority.context.store.connect.active_root().value
+    if authority.config is None or root is None:
+        return None
+    begins_s, ends_s = facts_of(root.root_cert).validity
+    if _why_manual(authority):
+        return RootLife(root.id, ends_s, ends_s - begins_s)
+    return RootLife(root.id, ends_s, authority.provider().config.root_ttl_ns / 1e9)
+
+
+def _why_manual(authority: CertificateAuthority) -> Refusal | None:
+    """Returns why only an operator can replace the root, if that is so."""
+    if authority.vault_provider():
+        return Refusal("it is in Vault")
+    settings = authority.provider().config
+    if settings.root_cert:
+        return Refusal("it is your own")
+    return Refusal("cross-signing is disabled") if settings.disable_cross_signing else None
+
+
+def _has_consul(context: ServerContext) -> bool:
+    ours = Capability.OWN_KINDS
+    is_mixed = not context.raft_servers().has(ours)
+    return is_mixed or context.replicas.refusal_in_federation(ours, "runs Consul") is not None

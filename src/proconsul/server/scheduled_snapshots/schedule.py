@@ -23,6 +23,7 @@ from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
+from proconsul.server.scheduled_snapshots.roots import SAVED_ROOTS, SavedRoots
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.clock import rfc3339
@@ -86,6 +87,7 @@ class ScheduledSnapshots:
         # The leader's copy, valid in this Raft term. It outlasts restores and failed writes.
         self._state = ScheduleState()
         self._protection = SnapshotProtection()
+        self._roots = SavedRoots()
         self._term = ""
 
         self._restores = 0
@@ -170,6 +172,7 @@ class ScheduledSnapshots:
         """Runs the schedule. A restore starts all leader routines again, in the same term."""
         self._state = self._current()
         self._protection = self._current_protection()
+        self._roots = SavedRoots.stored(self._context.store)
         self._term = self._raft.stats()["term"]
         if self._restores != self._context.restores:
             self._restores = self._context.restores
@@ -183,6 +186,8 @@ class ScheduledSnapshots:
             await self._replicate()
             schedule = self._schedule
             due_in_s = self._state.due_in_s(schedule, self._now_s(), self._protection.encrypted_to)
+            if self._roots.were_replaced(SavedRoots.in_use(self._context.store)):
+                due_in_s = 0.0
             wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
@@ -195,13 +200,18 @@ class ScheduledSnapshots:
     async def _replicate(self) -> None:
         series = self._state.series or self._context.rng.randbytes(4).hex()
         self._state = replace(self._state, series=series, servers=self._servers())
-        if self._state == self._stored():
+        store = self._context.store
+        self._roots = self._roots.completed(SavedRoots.in_use(store))
+        has_new_roots = self._roots != SavedRoots.stored(store)
+        if self._state == self._stored() and not has_new_roots:
             return
         self.measure()
         try:
             if self._protection != self._stored_protection(self._state.last):
                 await self._context.put_record(PROTECTION, self._protection)
             await self._context.put_record(SCHEDULE_STATE, self._state)
+            if has_new_roots:
+                await self._context.put_record(SAVED_ROOTS, self._roots)
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to replicate the state of scheduled snapshots: %s", error)
 
@@ -209,6 +219,7 @@ class ScheduledSnapshots:
         """Takes a snapshot, and records the outcome. Returns True if it was stored and verified."""
         taken_s = self._now_s()
         node = self._context.config.identity.node_name
+        roots = SavedRoots.in_use(self._context.store)
         index, result = await self._take(schedule, taken_s)
         state = replace(self._state, failures=0, reason="", remedy="")
         if result.file:
@@ -226,6 +237,7 @@ class ScheduledSnapshots:
                     location, schedule.encrypt_to, result.is_on_network_mount
                 )
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
+            self._roots = roots.completed(self._roots)
             log.info("saved and verified a scheduled snapshot: %s", location)
         if result.damaged:
             log.warning("these snapshots are damaged, delete them: %s", ", ".join(result.damaged))

@@ -68,6 +68,13 @@ BRANCH_ROOT_EXPIRES = Cause(
     "A branch's own root for the mesh expires soon. A rotation in the primary does not replace it.",
     run(DATACENTER, *ROTATE_ROOT),
 )
+ROOT_NOT_RENEWED = Cause(
+    "root-not-renewed",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A root ends within a year. It is your own or in Vault, or its automatic rotation is held back.",
+    run(DATACENTER, *ROTATE_ROOT),
+)
 INTERMEDIATE_EXPIRES = Cause(
     "mesh-intermediate-expires",
     Component.CERTIFICATE,

@@ -1,0 +1,55 @@
+"""The end of the agents' root, and the warning a year before it (ADR 93)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from proconsul.domain.diagnosis.causes import certificates as causes
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.enrolment.agent_ca import Root
+from proconsul.domain.root_renewal import RootLife
+from proconsul.net.tls_config import TlsContexts
+from proconsul.pki.agent_ca import ROOT_LIFETIME
+from proconsul.pki.certificates import CertificateError, facts_of, utc
+from proconsul.server.context import ServerContext
+from proconsul.util.validity import WARN_BEFORE
+
+_END = "-----END CERTIFICATE-----\n"
+
+
+def life_of(root: Root) -> RootLife:
+    """Returns the facts about a root of the managed CA that decide its renewal."""
+    ends_s = facts_of(root.certificate).validity.ends_s
+    return RootLife(root.key_id, ends_s, ROOT_LIFETIME.total_seconds())
+
+
+def root_warnings(context: ServerContext, tls: TlsContexts) -> list[Finding]:
+    """Warns in the root's last year. Of the managed one, only the primary warns, until all servers do."""
+    now_s = context.unix_ns() / 1e9
+    trust = context.membership.current.trust
+    if not context.config.agent_ca.enabled:
+        root = _last_own_root(tls)
+        why = "it is your own"
+        remedy = causes.OWN_CA_EXPIRES.remedy
+    elif context.config.identity.is_primary and trust.roots:
+        root = life_of(trust.signing_root)
+        why = "its renewal is overdue"
+        remedy = causes.MANAGED_CA_EXPIRES.remedy
+        if root.ends_s - now_s < WARN_BEFORE.total_seconds():
+            return []
+    else:
+        return []
+    if not (root and root.needs_warning(now_s)):
+        return []
+    reason = f"the agents' root ends on {utc(int(root.ends_s) * 10**9):%F}, and {why}"
+    return [causes.ROOT_NOT_RENEWED.found(reason, datacenter=context.datacenter, remedy=remedy)]
+
+
+def _last_own_root(tls: TlsContexts) -> RootLife | None:
+    """Returns the CA in the operator's files that ends last, since they may still list a replaced one."""
+    found = []
+    for block in "".join(tls.authority_pems).split(_END)[:-1]:
+        with suppress(CertificateError):
+            begins_s, ends_s = facts_of(block + _END).validity
+            found.append(RootLife("", ends_s, ends_s - begins_s))
+    return max(found, default=None)

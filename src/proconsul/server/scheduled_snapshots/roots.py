@@ -1,0 +1,45 @@
+"""Makes a snapshot due after a rotation, because earlier ones lack the new keys (ADR 93)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec import Struct
+
+from proconsul.domain.enrolment.agent_ca import AGENT_CA, Phase
+from proconsul.domain.errors import DomainError
+from proconsul.domain.system_metadata import Record
+from proconsul.state.store import Store
+
+
+class SavedRoots(Struct, frozen=True):
+    """The IDs of the roots under which a datacenter signs. An ID is empty if it is not known."""
+
+    mesh: str = ""
+    agents: str = ""
+
+    @classmethod
+    def in_use(cls, store: Store) -> SavedRoots:
+        """Returns the present roots. The agents' root counts only once its rotation has ended."""
+        mesh = store.connect.active_root().value
+        state = store.metadata.get(AGENT_CA).value
+        roots = state.trust.roots if state and state.trust.phase is Phase.STABLE else ()
+        return cls(mesh.id if mesh else "", roots[-1].key_id if roots else "")
+
+    @classmethod
+    def stored(cls, store: Store) -> SavedRoots:
+        """Returns the roots of the last snapshot."""
+        with suppress(DomainError):
+            return store.metadata.get(SAVED_ROOTS).value or cls()
+        return cls()
+
+    def completed(self, other: SavedRoots) -> SavedRoots:
+        """Returns these IDs, and those of `other` where they are not known."""
+        return SavedRoots(self.mesh or other.mesh, self.agents or other.agents)
+
+    def were_replaced(self, present: SavedRoots) -> bool:
+        """Returns True after a rotation. A first root is none, and neither is an upgrade."""
+        return self.completed(present) != present.completed(self)
+
+
+SAVED_ROOTS = Record("snapshot-roots", SavedRoots, is_portable=True)
