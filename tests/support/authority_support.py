@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
@@ -46,7 +47,10 @@ class Datacenter:
         self.datacenter = name
         self.names_holders = True
         """False for a primary of Consul or of an earlier release."""
-        self.replicas = SimpleNamespace(primary_has=lambda _needed: self.remote.names_holders)
+        self.replicas = SimpleNamespace(
+            primary_has=lambda _needed: self.remote.names_holders,
+            refusal_in_federation=lambda *_: None,
+        )
         self.index = 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
@@ -55,7 +59,7 @@ class Datacenter:
             agent_ca=SimpleNamespace(enabled=False),
         )
         self.is_branch = False
-        self.membership = SimpleNamespace(roles=Roles())
+        self.membership = SimpleNamespace(roles=Roles(), current=Membership())
         self.remote: Datacenter = self
         self.metrics = Metrics()
         self.primary = SimpleNamespace(
@@ -109,6 +113,10 @@ class Datacenter:
         return ca.IndexedCARoots(
             trust_domain=domain, active_root_id=active, roots=roots, index=index
         )
+
+    async def call(self, method: Method, _request: Any) -> list[str]:
+        assert method == methods.CATALOG_LIST_DATACENTERS
+        return [self.datacenter]
 
     async def call_datacenter(self, method: Method, _datacenter: str, request: Any) -> Any:
         primary = self.remote

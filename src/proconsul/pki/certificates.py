@@ -201,6 +201,16 @@ def facts(certificate: x509.Certificate) -> CertificateFacts:
     )
 
 
+def last_to_end(bundle: str) -> Validity | None:
+    """Returns the period of the certificate in a bundle that ends last. It skips damaged ones."""
+    end = "-----END CERTIFICATE-----"
+    periods = []
+    for block in bundle.split(end)[:-1]:
+        with suppress(CertificateError):
+            periods.append(facts_of(block + end).validity)
+    return max(periods, key=lambda period: period.ends_s, default=None)
+
+
 def facts_of(pem: str) -> CertificateFacts:
     """Returns the facts of the first certificate in `pem`. Raises `CertificateError`."""
     return facts(load_certificate(pem))

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from proconsul.domain.diagnosis.causes import certificates as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.agent_ca import Root
 from proconsul.domain.root_renewal import RootLife
 from proconsul.net.tls_config import TlsContexts
 from proconsul.pki.agent_ca import ROOT_LIFETIME
-from proconsul.pki.certificates import CertificateError, facts_of, utc
+from proconsul.pki.certificates import facts_of, last_to_end, utc
 from proconsul.server.context import ServerContext
 from proconsul.util.validity import WARN_BEFORE
-
-_END = "-----END CERTIFICATE-----\n"
 
 
 def life_of(root: Root) -> RootLife:
@@ -47,9 +43,5 @@ def root_warnings(context: ServerContext, tls: TlsContexts) -> list[Finding]:
 
 def _last_own_root(tls: TlsContexts) -> RootLife | None:
     """Returns the CA in the operator's files that ends last, since they may still list a replaced one."""
-    found = []
-    for block in "".join(tls.authority_pems).split(_END)[:-1]:
-        with suppress(CertificateError):
-            begins_s, ends_s = facts_of(block + _END).validity
-            found.append(RootLife("", ends_s, ends_s - begins_s))
-    return max(found, default=None)
+    last = last_to_end("".join(tls.authority_pems))
+    return RootLife("", last.ends_s, last.ends_s - last.begins_s) if last else None

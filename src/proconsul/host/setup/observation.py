@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import os
 import pwd
 import tempfile
@@ -23,6 +24,7 @@ from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.texts import AGENT_FILE, AGENT_UNIT, DNS_UNIT, FIRST_START_FILE, GATEWAY_UNIT
+from proconsul.pki.certificates import last_to_end
 from proconsul.pki.pins import pinned_roots
 from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
@@ -79,6 +81,8 @@ class MachineState:
     """Observed only if the datacenter is to begin again, because a running server locks its log."""
     trusts_invitation: bool = False
     """True if the machine has the files of a server, and trusts a root of the invitation."""
+    has_expired_roots: bool = False
+    """True if it trusts no valid root, as after years without power. Observed only with an invitation."""
     system: SystemState | None = None
     """None with `-dir`."""
     unprotected_units: frozenset[str] = frozenset()
@@ -107,6 +111,7 @@ def observe_machine(
         has_recovery_token=bool(host.read(spec.config / texts.RECOVERY_TOKEN_FILE).strip()),
         has_raft_state=begins_again and has_log and _has_raft_state(spec, is_dry_run=is_dry_run),
         trusts_invitation=was_server and _trusts_invitation(spec),
+        has_expired_roots=bool(earlier and spec.invitation) and _has_expired_roots(spec),
         system=system,
         unprotected_units=frozenset(
             _unprotected_units(system.services) if system and spec.starts_units else ()
@@ -191,6 +196,12 @@ def _trusts_invitation(spec: MachineSpec) -> bool:
     with host.as_owner(spec.directory):
         bundle = host.read(spec.data / defaults.AGENT_CA_FILE)
     return bool(pinned_roots(bundle, spec.invitation.pins))
+
+
+def _has_expired_roots(spec: MachineSpec) -> bool:
+    with host.as_owner(spec.directory):
+        last = last_to_end(host.read(spec.data / defaults.AGENT_CA_FILE))
+    return last is not None and last.ends_s <= time.time()
 
 
 def _unprotected_units(services: Iterable[str]) -> Iterator[str]:

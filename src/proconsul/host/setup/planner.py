@@ -182,7 +182,7 @@ def _converge(
     yield from preconditions.plan_checks(installed.preview, desired, running=saved.roles)
     if installed.system:
         yield CreateUsers(has_gateway=GATEWAY in desired.roles)
-    if saved.roles != desired.roles:
+    if saved.roles != desired.roles or preconditions.is_readmission(installed, desired):
         yield from _change_roles(installed, desired, earlier)
     else:
         if installed.system and not is_current:

@@ -39,7 +39,17 @@ def is_enrolled(installed: MachineState, desired: MachineSpec, saved: Stamp) -> 
     is_repeated = saved.origin == desired.origin
     if desired.snapshot:
         return is_repeated and installed.has_raft_state
-    return is_repeated or (saved.roles != desired.roles and not desired.starts_empty)
+    keeps_key = saved.roles != desired.roles or is_readmission(installed, desired)
+    return is_repeated or (keeps_key and not desired.starts_empty)
+
+
+def is_readmission(installed: MachineState, desired: MachineSpec) -> bool:
+    """Returns True if the invitation only brings current roots to a machine that was away for years.
+
+    Its key is still listed, so it keeps that, and with it the tokens of its services. The primary refuses a
+    key that it does not list. `-force` then enrols a new one.
+    """
+    return installed.has_expired_roots and not desired.is_forced
 
 
 def _has_same_name(saved: Stamp, desired: MachineSpec) -> bool:

@@ -38,10 +38,11 @@ _LOST_QUORUM = provided(NO_HELP, investigate("follow docs/how-to/runbooks/lost-q
 def diagnose(observed: MachineObservations) -> list[StatusRow]:
     """Returns the rows, from the machine outwards. Equally urgent causes are advised in this order."""
     machine = observed.machine
+    own = [*_system_rows(machine, observed.system), _agent_row(observed), _leader_row(observed)]
+    if expired := _expired_root_row(machine, observed.system):
+        return [*own, expired]  # Every link fails, and its usual remedies would mislead.
     return [
-        *_system_rows(machine, observed.system),
-        _agent_row(observed),
-        _leader_row(observed),
+        *own,
         _certificate_row(machine, observed.system),
         *(_unit_row(machine, unit) for unit in observed.system.units),
         *instance_rows(observed),
@@ -109,6 +110,15 @@ def _leader_row(observed: MachineObservations) -> StatusRow:
     finding = awaited or routes.NO_LEADER.found(datacenter=machine.datacenter)
     finding = replace(finding, node="", remedy=finding.remedy + _LOST_QUORUM)
     return StatusRow("Leader", f"none: {awaited.reason}" if awaited else "none", finding)
+
+
+def _expired_root_row(machine: LocalMachine, system: ObservedSystem) -> StatusRow | None:
+    if system.last_root is None or system.now_s < system.last_root.ends_s:
+        return None
+    ended = time.strftime("%F", time.gmtime(system.last_root.ends_s))
+    state = f"its root has expired on {ended}, so services and links were not checked"
+    finding = machine.found(causes.ROOT_EXPIRED, state, roles=",".join(machine.roles))
+    return StatusRow.of("Certificate", finding)
 
 
 def _certificate_row(machine: LocalMachine, system: ObservedSystem) -> StatusRow:

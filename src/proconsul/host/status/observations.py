@@ -67,6 +67,8 @@ class ObservedSystem:
     now_s: float
     data_dir: Path
     certificate: Validity | Unobserved
+    last_root: Validity | None = None
+    """With the managed CA: the period of the trusted root that ends last."""
     lost_address: str = ""
     """The agent's address, if the machine no longer has it."""
     has_envoys_on_tcp: bool = False

@@ -30,7 +30,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.net.local_addresses import can_bind
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.certificates import facts_of, last_to_end
 from proconsul.runtime import regular_file
 from proconsul.runtime.listeners import users_at
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
@@ -64,6 +64,7 @@ def observe_system(
         now_s=time.time(),
         data_dir=Path(machine.config.data_dir),
         certificate=_certificate(machine),
+        last_root=_last_root(machine),
         lost_address="" if can_bind(address) else address,
         has_envoys_on_tcp=machine.lacks_sockets() and bool(services or GATEWAY in roles),
         foreign_listeners=dict(_foreign_listeners(machine)),
@@ -81,6 +82,14 @@ def _certificate(machine: Installed) -> Validity | Unobserved:
             return facts_of(regular_file.read_text(Path(path))).validity
     except (OSError, ValueError, ProconsulError):
         return Unobserved(f"{path} cannot be read")
+
+
+def _last_root(machine: Installed) -> Validity | None:
+    if not machine.config.agent_ca.enabled:
+        return None
+    with suppress(OSError, ValueError, ProconsulError), host.as_owner(machine.directory):
+        return last_to_end(regular_file.read_text(Path(tls_config(machine.config).ca_file)))
+    return None
 
 
 def _foreign_listeners(machine: Installed) -> Iterator[tuple[int, int]]:

@@ -22,6 +22,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     look_there,
     provided,
+    run,
 )
 from proconsul.domain.operator import incidents
 
@@ -97,6 +98,21 @@ CERTIFICATE_INVALID = Cause(
     "The agent's certificate cannot be read, has expired, or is not yet valid.",
     investigate("check the clock, and follow docs/how-to/runbooks/expired-certificates.md"),
 )
+ROOT_EXPIRED = Cause(
+    "trusted-root-expired",
+    Component.CERTIFICATE,
+    Severity.CRITICAL,
+    "The machine was away for so long that the only root that it trusts has expired. It keeps its data.",
+    provided(
+        "its clock is right",
+        run("", "federation", "invite", "-role", "{roles}", DATACENTER)
+        + _run("proconsul", "setup", "-join", "-"),
+    )
+    + provided(
+        "the primary's root has expired, too",
+        investigate("follow docs/how-to/runbooks/expired-certificates.md"),
+    ),
+)
 NO_SERVER = Cause(
     "no-server-responds",
     Component.SERVERS,
@@ -106,7 +122,7 @@ NO_SERVER = Cause(
         "check that the servers run, and that `proconsul machines list` shows this machine as active"
     )
     + provided("all have new addresses", _run("proconsul", "setup", "-via", "ADDRESS")),
-    follows_from=(CERTIFICATE_INVALID,),
+    follows_from=(CERTIFICATE_INVALID, ROOT_EXPIRED),
 )
 NOT_CHECKED = Cause(
     "machine-not-checked",
