@@ -201,6 +201,7 @@ def facts(certificate: x509.Certificate) -> CertificateFacts:
     )
 
 
+@lru_cache(maxsize=4)
 def last_to_end(bundle: str) -> Validity | None:
     """Returns the period of the certificate in a bundle that ends last. It skips damaged ones."""
     end = "-----END CERTIFICATE-----"

@@ -15,8 +15,8 @@ from tests.sim.federation.layouts import (
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService, Service
+from tests.support.simulation.templates import Layout
 from tests.support.simulation.years import (
-    DAY_S,
     HOUR_S,
     YEAR_S,
     finish_rotation,
@@ -67,9 +67,7 @@ def test_a_renewal_keeps_invitations_and_an_operators_rotation_voids_them(
     federation: Federation,
 ) -> None:
     s1 = federation["s1"]
-    skip(federation, 5 * YEAR_S - DAY_S)
-    skip(federation, 5 * DAY_S)
-    _age_while_off(federation, 30 * DAY_S)
+    _age_while_off(federation, DUE_S)
     first, second = (federation.invite("dc1", "-ttl 720h -role client") for _ in range(2))
     _renew_all(federation, 4 * HOUR_S)
     federation.join(federation.machine("dc1", "c1", "client"), first)
@@ -89,7 +87,7 @@ def test_the_invitations_of_a_branch_outlast_a_renewal(federation: Federation) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layout", [two_datacenters, hub_and_branch])
-def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: object) -> None:
+def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: Layout) -> None:
     layout(federation)
     office, till = _office_and_till(federation)
     servers = federation["s1"], federation["t1"]
@@ -162,6 +160,7 @@ def test_a_site_that_was_shut_out_while_away_returns_by_no_path(
     assert not s1.http("PUT", "/v1/kv/a?dc=dc2")
     t1.power_off()
     skip(federation, 4.5 * YEAR_S, 30)
+    t1.power_on()
     assert "revoked" in t1.converge(f"-join {federation.invite('dc2')}").output
 
 
@@ -171,6 +170,7 @@ def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_st
     federation: Federation, kind: str
 ) -> None:
     (s1,) = federation.add_datacenter("dc1", s1="server,gateway")
+    federation.set_relays("dc1")
     site = federation.add_site("dc2", f"{kind} -spoke", t1="server,gateway", c2="client")
     office, till = _office_and_till(federation)
     site[0].put("/v1/kv/sales", b"42")
@@ -181,11 +181,10 @@ def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_st
     federation.sleep(30)
     for machine in site:
         advice = " ".join(machine.as_root("status").output.partition("What to do:")[2].split())
-        print(advice)
         invite = f"federation invite -role {','.join(machine.roles)} dc2"
         assert advice.startswith("1. Certificate")
         assert f"`proconsul {invite}`; on {machine}, run `proconsul setup -join -" in advice
-        assert "2." not in advice
+        assert " 2. " not in advice
         result = machine.converge(f"-join {s1.run(invite).split()[0]}")
         assert result, result.output
         federation.until(machine.is_ready)
@@ -226,11 +225,11 @@ def test_a_clock_that_is_wrong_for_half_a_day_replaces_no_root_of_the_primary(
     assert roots_of(federation["s1"]) == before
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("wrong", ["s1", "t1"])
 @pytest.mark.parametrize("layout", [two_datacenters, hub_and_branch])
 def test_a_server_that_boots_with_a_wrong_clock_rotates_at_most_once_and_keeps_its_calls(
-    federation: Federation, layout: object, wrong: str
+    federation: Federation, layout: Layout, wrong: str
 ) -> None:
     layout(federation)
     office, till = _office_and_till(federation)

@@ -123,6 +123,7 @@ class RotationStatus(Model):
     waiting: list[models.Awaited] = json_field("Waiting")
     skipped: list[models.Awaited] = json_field("Skipped")
     offline: list[str] = json_field("Offline")
+    is_renewal: bool = json_field("IsRenewal")
 
 
 class ServiceUsage(Model):
