@@ -58,7 +58,9 @@ def _start_sidecar(node: Node) -> None:
 def _authorities(node: Node) -> dict[str, float]:
     """Returns the ends of the roots and the intermediate in use, by their names in the status."""
     output = node.until("proconsul federation status -json | tr -d ' \\n'")
-    rows = re.findall(r'"Use":"(meshrootCA|meshsigningCA|agentCA)".*?"ValidUntil":"([^"]+)"', output)
+    rows = re.findall(
+        r'"Use":"(meshrootCA|meshsigningCA|agentCA)".*?"ValidUntil":"([^"]+)"', output
+    )
     assert len(dict(rows)) == 3, output
     return {use: datetime.fromisoformat(end).timestamp() for use, end in rows}
 
@@ -87,14 +89,18 @@ def _rotate_under_calls(clock: ShiftedClock, hub: Node, sites: list[NatSite]) ->
     time.sleep(15)
     for site in sites:
         for caller, target in ((hub, site), (site, hub)):
-            loop = f"while [ ! -e stop ]; do {_call(target)} && echo ok || echo lost; sleep 0.2; done"
+            loop = (
+                f"while [ ! -e stop ]; do {_call(target)} && echo ok || echo lost; sleep 0.2; done"
+            )
             caller.run(f"rm -f stop; ({loop}) >> calls 2>&1 & disown")
     clock.advance(3.1 * HOUR_S)
     hub.until("proconsul tls ca status -json | tr -d ' \\n'", '"Phase":"stable".*"IsRenewal":true')
     time.sleep(60)  # Agents renew their leaves within 30 s.
     for node, roots in zip(nodes, before, strict=True):
         outcomes = node.run("touch stop; sleep 1; cat calls; rm calls").split()
-        print(f"[measured] {node.datacenter}: {outcomes.count('ok')} of {len(outcomes)} calls arrived")
+        print(
+            f"[measured] {node.datacenter}: {outcomes.count('ok')} of {len(outcomes)} calls arrived"
+        )
         assert set(outcomes) == {"ok"}
         assert roots.isdisjoint(_roots(node))
 

@@ -47,7 +47,7 @@ STAGGER_SHARE = 1 / 120
 PROBATION_SHARE = 1 / 20
 
 
-class Evidence(Enum):
+class DateEvidence(Enum):
     """What speaks for or against a rotation by the leader's clock. Each is a row of the table."""
 
     MEMBER_AGREES = auto()
@@ -59,12 +59,12 @@ class Evidence(Enum):
 
 
 _SHARE_LEFT = {
-    Evidence.MEMBER_AGREES: DUE_SHARE,
-    Evidence.BRANCH_AGREES: DUE_SHARE,
-    Evidence.NO_OTHER_SITE: DUE_SHARE,
-    Evidence.NONE_AGREES: ALONE_SHARE,
-    Evidence.MEMBERS_DISAGREE: LAST_SHARE,
-    Evidence.HAS_CONSUL: LAST_SHARE,
+    DateEvidence.MEMBER_AGREES: DUE_SHARE,
+    DateEvidence.BRANCH_AGREES: DUE_SHARE,
+    DateEvidence.NO_OTHER_SITE: DUE_SHARE,
+    DateEvidence.NONE_AGREES: ALONE_SHARE,
+    DateEvidence.MEMBERS_DISAGREE: LAST_SHARE,
+    DateEvidence.HAS_CONSUL: LAST_SHARE,
 }
 
 
@@ -91,7 +91,7 @@ class RootLife(NamedTuple):
 
 
 class ClockJump(NamedTuple):
-    """A forward jump of the wall clock, `age_s` ago. The clock is now `ahead_s` ahead of its course before."""
+    """A forward jump of the wall clock, `age_s` ago. The clock is `ahead_s` ahead of its earlier course."""
 
     age_s: float
     ahead_s: float
@@ -110,22 +110,22 @@ class LeaderClock(NamedTuple):
         return self.now_s - max([0.0, *recent])
 
 
-def evidence_of(members_s: Collection[float], branches_s: Collection[float]) -> Evidence:
+def evidence_of(members_s: Collection[float], branches_s: Collection[float]) -> DateEvidence:
     """Evaluates by how much the clocks of the sites that have responded differ from ours."""
     if any(abs(difference_s) <= AGREEMENT_S for difference_s in members_s):
-        return Evidence.MEMBER_AGREES
+        return DateEvidence.MEMBER_AGREES
     if members_s:
-        return Evidence.MEMBERS_DISAGREE
+        return DateEvidence.MEMBERS_DISAGREE
     if any(abs(difference_s) <= AGREEMENT_S for difference_s in branches_s):
-        return Evidence.BRANCH_AGREES
-    return Evidence.NONE_AGREES
+        return DateEvidence.BRANCH_AGREES
+    return DateEvidence.NONE_AGREES
 
 
-def is_due(root: RootLife, clock: LeaderClock, evidence: Evidence) -> bool:
+def is_due(root: RootLife, clock: LeaderClock, evidence: DateEvidence) -> bool:
     """Returns True if the leader has to replace the root now. `MEMBER_AGREES` gives the earliest time."""
     if clock.led_s < root.probation_s:
         return False
-    is_confirmed = evidence is Evidence.MEMBER_AGREES
+    is_confirmed = evidence is DateEvidence.MEMBER_AGREES
     if not is_confirmed and clock.now_s - root.ends_s >= min(clock.led_s, DAY_S):
         return False
     left_s = root.ends_s - clock.without_jumps(root.probation_s if is_confirmed else JUMP_MEMORY_S)

@@ -117,7 +117,9 @@ class _Endpoints:
         record = self._context.membership.current
         renewed = [renewed_pin(root.certificate) for root in record.trust.roots]
         retired = "".join(record.known_roots()) if any(renewed) else ""
-        return "".join((*self._tls.authority_pems, *pinned_roots(retired, [*filter(None, renewed)])))
+        return "".join(
+            (*self._tls.authority_pems, *pinned_roots(retired, [*filter(None, renewed)]))
+        )
 
     async def site(self, request: SiteRequest, call: Call) -> Site:
         self._require_acl_write(call)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.domain.root_renewal import Evidence, RootLife, evidence_of, is_due
+from proconsul.domain.root_renewal import DateEvidence, RootLife, evidence_of, is_due
 from proconsul.rpc import methods
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
@@ -26,17 +26,17 @@ class RootTimer:
 
     async def is_due(self, root: RootLife, *, has_consul: bool = False) -> bool:
         """Returns True if the root has to be replaced now. Raises `ProconsulError`."""
-        if not is_due(root, self._clock.history(), Evidence.MEMBER_AGREES):
+        if not is_due(root, self._clock.history(), DateEvidence.MEMBER_AGREES):
             return False
-        evidence = Evidence.HAS_CONSUL if has_consul else await self._compare_clocks()
+        evidence = DateEvidence.HAS_CONSUL if has_consul else await self._compare_clocks()
         return is_due(root, self._clock.history(), evidence)
 
-    async def _compare_clocks(self) -> Evidence:
+    async def _compare_clocks(self) -> DateEvidence:
         context = self._context
         record = context.membership.current
         recorded = set(filter(record.datacenter, record.datacenters)) - {context.datacenter}
         if not (others := recorded | await other_datacenters(context)):
-            return Evidence.NO_OTHER_SITE
+            return DateEvidence.NO_OTHER_SITE
         branches = sorted(others & context.membership.roles.branches)
         members = sorted(others.difference(branches))
         # A branch relies on no other branch.

@@ -270,6 +270,38 @@ def test_each_rotation_is_followed_by_a_scheduled_snapshot(federation: Federatio
         assert len(set(directory.iterdir()) - saved) == 1
 
 
+@starts_from(server_and_client)
+def test_a_rotation_skips_a_dead_machine_after_three_hours(federation: Federation) -> None:
+    s1, c1 = federation.machines.values()
+    c1.power_off()
+    s1.run("tls ca rotate -detach")
+    federation.sleep(5)
+    skip(federation, 2.9 * HOUR_S)
+    assert _phase(s1) == "trust"
+    skip(federation, 0.1 * HOUR_S)
+    federation.until(lambda: _phase(s1) == "stable", 30)
+    c1.power_on()
+    federation.until(c1.is_ready)
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_due_root_waits_until_the_other_member_agrees_on_the_date(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    before = roots_of(s1)
+    t1.power_off()
+    skip(federation, DUE_S, 30)
+    run_for_hours(federation, 2)
+    t1.clock_offset_s = 2 * HOUR_S
+    t1.power_on()
+    skip(federation, 3 * HOUR_S, 30)
+    run_for_hours(federation, 2)
+    assert roots_of(s1) == before
+    t1.clock_offset_s = 0
+    federation.sleep(30)
+    _renew_all(federation, HOUR_S)
+
+
 @pytest.mark.slow
 @starts_from(server_and_client)
 def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(

@@ -76,7 +76,9 @@ class Rotation:
         excused = self._context.membership.roles.often_offline
         offline = sorted(name for name in excused if isinstance(reports.get(name), Refusal))
         present = {name: report for name, report in reports.items() if name not in offline}
-        return replace(_evaluate(trust, present), offline=tuple(offline), is_renewal=_is_renewal(trust))
+        return replace(
+            _evaluate(trust, present), offline=tuple(offline), is_renewal=_is_renewal(trust)
+        )
 
     async def rotate(self, request: RotateRequest, call: Call) -> bool:
         """Starts a rotation, or adds to the names that the running one skips.
@@ -92,7 +94,11 @@ class Rotation:
             trust = self._trust()
             if trust.phase is Phase.STABLE and request.replaces != trust.signing_root.key_id:
                 return False
-            if trust.phase is Phase.STABLE or _is_renewal(trust) or await self._has_lost_root(trust):
+            if (
+                trust.phase is Phase.STABLE
+                or _is_renewal(trust)
+                or await self._has_lost_root(trust)
+            ):
                 trust = await self._begin(trust)
             await commit_trust(self._context, replace(trust, skipped=(*trust.skipped, *skip)))
         if ca_state(self._context).trust.signing_root == trust.signing_root:
@@ -175,7 +181,9 @@ class Rotation:
         if not awaited <= dispensable:
             if not self._has_waited_enough(trust, waiting):
                 return
-            machines = {row.name for row in waiting if row.name.partition("/")[0] not in dispensable}
+            machines = {
+                row.name for row in waiting if row.name.partition("/")[0] not in dispensable
+            }
             awaited = machines | (awaited & dispensable)
         elif awaited and not self._has_grace_ended(trust):
             return

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 import os
 import pwd
 import tempfile
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
@@ -104,14 +103,19 @@ def root_warnings(authority: CertificateAuthority) -> list[Finding]:
     context = authority.context
     now_s = context.unix_ns() / 1e9
     root = _active_life(authority) if authority.has_own_root else None
-    if not (root and root.needs_warning(now_s)) or root.ends_s - now_s < WARN_BEFORE.total_seconds():
+    if (
+        not (root and root.needs_warning(now_s))
+        or root.ends_s - now_s < WARN_BEFORE.total_seconds()
+    ):
         return []
     name = context.datacenter
     ending = f"the mesh's root in {name} ends on {utc(int(root.ends_s) * 10**9):%F}"
-    if why := _why_manual(authority):
+    if manual := _why_manual(authority):
         remedy = investigate("set another root with `proconsul connect ca set-config`")
-        return [ROOT_NOT_RENEWED.found(f"{ending}, and {why}", datacenter=name, remedy=remedy)]
-    why = "servers of Consul delay its renewal" if _has_consul(context) else "its renewal is overdue"
+        return [ROOT_NOT_RENEWED.found(f"{ending}, and {manual}", datacenter=name, remedy=remedy)]
+    why = (
+        "servers of Consul delay its renewal" if _has_consul(context) else "its renewal is overdue"
+    )
     return [ROOT_NOT_RENEWED.found(f"{ending}, and {why}", datacenter=name)]
 
 

@@ -257,6 +257,16 @@ def test_a_server_that_returns_loses_its_tokens_only_with_its_key(
     assert f"WriteSettings {state_steps}DeleteFile" in kinds(plan)
 
 
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_a_server_whose_root_has_expired_keeps_its_state_and_unless_forced_its_key(
+    is_forced: bool,
+) -> None:
+    desired = spec(BOTH, **JOIN, is_forced=is_forced)
+    plan = plan_for(installed(BOTH), desired, has_expired_roots=True, trusts_invitation=False)
+    assert removed(plan) == ({"acl-tokens.json", "proconsul/join-key.pem"} if is_forced else set())
+    assert ("ChangeRoles" in kinds(plan)) != is_forced
+
+
 @pytest.mark.parametrize("has_state", [True, False])
 def test_a_rebuild_is_repeated_only_until_the_server_has_state(has_state: bool) -> None:
     plan = plan_for(installed(SERVER), spec(SERVER, snapshot="last.snap"), has_raft_state=has_state)

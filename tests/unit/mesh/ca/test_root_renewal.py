@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.enrolment.agent_ca import expiry
 from proconsul.mesh.ca.provider import cross_signed
 from proconsul.mesh.ca.renewal import RootRenewal, root_warnings
 from proconsul.pki import agent_ca
@@ -120,7 +122,22 @@ async def test_the_operators_root_stays_and_is_reported_a_year_ahead() -> None:
     assert len(primary.root_ids) == 1
 
 
-async def test_beside_consul_a_root_is_reported_a_year_ahead_and_replaced_in_its_last_month() -> None:
+async def test_the_operators_ca_for_agents_is_reported_a_year_ahead() -> None:
+    primary = await made_primary()
+    tls = SimpleNamespace(authority_pems=(primary.roots_pem,))
+    primary.now_ns += int(8.9 * YEAR_S) * 10**9
+    assert not expiry.root_warnings(primary, tls)
+    primary.now_ns += int(0.2 * YEAR_S) * 10**9
+    (finding,) = expiry.root_warnings(primary, tls)
+    assert "it is your own" in finding.reason
+    await _lead_at(primary, 0)
+    tls.authority_pems += (primary.ca.active_root().root_cert,)  # A successor ends the warning.
+    assert not expiry.root_warnings(primary, tls)
+
+
+async def test_beside_consul_a_root_is_reported_a_year_ahead_and_replaced_in_its_last_month() -> (
+    None
+):
     primary = await made_primary()
     primary.has_consul_servers = lambda: True
     await _lead_at(primary, 9.1)
