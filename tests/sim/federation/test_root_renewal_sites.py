@@ -68,12 +68,13 @@ def test_a_renewal_keeps_invitations_and_an_operators_rotation_voids_them(
 ) -> None:
     s1 = federation["s1"]
     _age_while_off(federation, DUE_S)
-    first, second = (federation.invite("dc1", "-ttl 720h -role client") for _ in range(2))
+    first, _unused = (federation.invite("dc1", "-ttl 720h -role client") for _ in range(2))
     _renew_all(federation, 4 * HOUR_S)
     federation.join(federation.machine("dc1", "c1", "client"), first)
+    third = federation.invite("dc1", "-role client")
     s1.run("tls ca rotate")
-    assert not federation.machine("dc1", "c2", "client").set_up(f"-join {second}")
-    assert "void" in s1.run("federation invitations")
+    assert not federation.machine("dc1", "c2", "client").set_up(f"-join {third}")
+    assert s1.run("federation invitations").count("void") == 3
 
 
 @pytest.mark.slow
