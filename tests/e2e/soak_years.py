@@ -102,7 +102,8 @@ def _rotate_under_calls(clock: ShiftedClock, hub: Node, sites: list[NatSite]) ->
             f"[measured] {node.datacenter}: {outcomes.count('ok')} of {len(outcomes)} calls arrived"
         )
         assert set(outcomes) == {"ok"}
-        assert roots.isdisjoint(_roots(node))
+        # The own root of `shop2` was renewed after its return, and is not due yet.
+        assert len(roots & _roots(node)) == (node.datacenter == "shop2")
 
 
 def test_eleven_years_need_no_operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +132,7 @@ def test_eleven_years_need_no_operator(tmp_path: Path, monkeypatch: pytest.Monke
                 sites[-1].start()
                 _start_sidecar(sites[-1])
             _wait_for_calls(hub, present)
-            for node in (hub, *sites[:-1]):
+            for node in (hub, *(sites[:-1] if step <= ABSENCE.stop + 1 else sites)):
                 for use, ends_s in _authorities(node).items():
                     is_intermediate = (node.datacenter, use) == ("dc2", "meshsigningCA")
                     assert ends_s - clock.now_s > (1 if is_intermediate else 10) * YEAR_S / 4, use
