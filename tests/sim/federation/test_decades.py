@@ -15,15 +15,16 @@ SITES = "dc2", "dc3", "dc4", "dc5"
 MERGED_S = 10 * DAY_S
 """Events that are this close together share a stop."""
 STAGGER_S = 31 * DAY_S
+STOPS_MAX = 150
 
 
 class Decades:
     """The service `office` in the primary and a `till` in each other site call each other."""
 
-    def __init__(self, federation: Federation, seed: int, hub: dict[str, str]) -> None:
+    def __init__(self, federation: Federation, seed: int) -> None:
         self.federation = federation
         self.rng = random.Random(seed)
-        federation.add_datacenter("dc1", **hub)
+        federation.add_datacenter("dc1", s1="server,gateway")
         federation.add_datacenter("dc2", t1="server,gateway", c2="client")
         federation.add_outbound_only("dc3", u1="server,gateway")
         federation.add_branch("dc4", v1="server,gateway")
@@ -37,6 +38,7 @@ class Decades:
             federation["s1"].run(f"intention create dc:{name}/till office")
         self.absent: dict[str, float] = {}
         """By site: the time until which it stays off."""
+        self.stops = 0
         self.seen: set[Authority] = set()
         self.verify()
 
@@ -68,6 +70,8 @@ class Decades:
     def run_to_next_stop(self) -> None:
         """A random site is off meanwhile. When a root is due, it stays off for four years."""
         federation = self.federation
+        self.stops += 1
+        assert self.stops <= STOPS_MAX, "an authority is due, and is not renewed"
         stop_s, is_root_due = self.next_stop()
         if is_root_due and not self.absent:
             site = self.rng.choice(SITES)
@@ -111,20 +115,17 @@ class Decades:
             federation.until(lambda name=name: federation["s1"].put(f"/v1/kv/a?dc={name}"))
 
 
-ONE_SERVER = {"s1": "server,gateway"}
-THREE_SERVERS = {**ONE_SERVER, "s2": "server", "s3": "server"}
-
-
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
-    ("seed", "hub"),
+    "seed",
     [
-        pytest.param(0, ONE_SERVER, marks=pytest.mark.slow),
-        *(pytest.param(seed, THREE_SERVERS, marks=pytest.mark.soak) for seed in (1, 2, 3)),
+        pytest.param(0, marks=pytest.mark.slow),
+        *(pytest.param(seed, marks=pytest.mark.soak) for seed in (1, 2, 3)),
     ],
 )
-def test_21_years_need_no_operator(federation: Federation, seed: int, hub: dict[str, str]) -> None:
-    decades = Decades(federation, seed, hub)
+def test_21_years_need_no_operator(federation: Federation, seed: int) -> None:
+    """Each site has one server. Several would elect a leader after each step of the clock."""
+    decades = Decades(federation, seed)
     began_s = decades.now_s
     while decades.now_s < began_s + 21 * YEAR_S:
         decades.run_to_next_stop()

@@ -10,6 +10,7 @@ from tests.sim.federation.layouts import (
     one_server,
     server_and_client,
     starts_from,
+    three_servers,
     two_datacenters,
 )
 from tests.support.simulation.federation import Federation
@@ -283,6 +284,24 @@ def test_a_rotation_skips_a_dead_machine_after_three_hours(federation: Federatio
     federation.until(lambda: _phase(s1) == "stable", 30)
     c1.power_on()
     federation.until(c1.is_ready)
+
+
+@pytest.mark.slow
+def test_three_servers_renew_their_roots_while_one_is_off(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A step of the clock would cause an election, so the hours are shortened instead."""
+    monkeypatch.setattr("proconsul.domain.root_renewal.PROBATION_S", 60)
+    monkeypatch.setattr("proconsul.enrolment.agent_ca.rotation.LOOK_S", 20)
+    monkeypatch.setattr("proconsul.enrolment.agent_ca.rotation.ABSENCE_S", 30)
+    three_servers(federation)
+    s1, _, s3 = federation.machines.values()
+    before = roots_of(s1)
+    _age_while_off(federation, DUE_S)
+    s3.power_off()
+    federation.until(lambda: before.isdisjoint(roots_of(s1)) and _phase(s1) == "stable", 300)
+    s3.power_on()
+    federation.until(lambda: s3.is_ready() and roots_of(s3) == roots_of(s1) and s1.status())
 
 
 @pytest.mark.slow
