@@ -196,6 +196,8 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
     if fault == "is too old":
         for result in (s1.as_root("status"), s1.status(), s1.try_run("federation status dc3")):
             assert "agents of dc3 to proconsul 0.3.0 first" in " ".join(result.output.split())
+        u1.tamper = None
+        shows(s1, timeout_s=75)
 
 
 @starts_from(client_in_secondary)

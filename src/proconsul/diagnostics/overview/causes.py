@@ -262,7 +262,7 @@ def _cause(
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
     most_urgent = min((state.severity, *severities), key=lambda severity: severity.rank)
-    problem = replace(_most_precise(own), severity=most_urgent)
+    problem = replace(_most_precise(own[0].problem, symptoms), severity=most_urgent)
     if place in datacenters:  # A probe names the datacenter that it has asked, or none.
         problem = replace(problem, datacenter=place)
     elif not problem.datacenter:
@@ -271,9 +271,8 @@ def _cause(
     return RootCause(fault, title, state, problem, list(labels), links)
 
 
-def _most_precise(symptoms: Sequence[_Symptom]) -> FindingRow:
-    """Returns the first problem, unless it suspects a gateway that our own probes reach from inside."""
-    first = symptoms[0].problem
+def _most_precise(first: FindingRow, symptoms: Sequence[_Symptom]) -> FindingRow:
+    """Returns `first`, unless it suspects a gateway, and our probes show that only the route back fails."""
     if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
         return first
     ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
