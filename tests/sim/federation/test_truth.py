@@ -83,6 +83,20 @@ def test_all_views_name_the_fault_until_it_ends(federation: Federation, name: st
     check_alone(federation, name)
 
 
+@pytest.mark.slow
+@starts_from(four_sites)
+def test_a_wrong_clock_at_the_hub_does_not_hide_a_site_whose_clocks_are_all_wrong(
+    federation: Federation,
+) -> None:
+    for node in ("c1", "v1", "v2", "v3"):
+        federation[node].clock_offset_s = 45
+    federation.sleep(SETTLE_S)
+    views = verdicts(federation["s1"], ["dc1", "dc4"])
+    assert {row.roots for row in views.values()} == {
+        frozenset({"dc1 clock-skew", "dc4 clock-skew"})
+    }
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("pair", PAIRS, ids=" and ".join)
 @starts_from(four_sites)

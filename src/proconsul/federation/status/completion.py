@@ -45,8 +45,9 @@ def completed(
         (row.cause, row.fault) for route in probed for row in route.findings if row.stops_calls
     }
     faults = {fault for _, fault in stoppers}
-    skewed = sum(any(row.fault.startswith(SOME_CLOCK) for row in each.findings) for each in probed)
-    is_our_clock_right = 2 * skewed < sum(route.reachable for route in probed)
+    measured = (row for route in probed for row in route.found_by(FoundBy.ROUTE))
+    skewed = {row.datacenter for row in measured if row.fault.startswith(SOME_CLOCK)}
+    is_our_clock_right = 2 * len(skewed) < sum(route.reachable for route in probed)
     found: list[ProbeFinding] = []
     for route in sorted(
         probed, key=lambda route: (not route.local, route.datacenter not in relays)
