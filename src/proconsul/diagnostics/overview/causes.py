@@ -276,5 +276,7 @@ def _most_precise(first: FindingRow, symptoms: Sequence[_Symptom]) -> FindingRow
     if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
         return first
     ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
-    of_return = routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code
-    return next((row for row in ours if row.cause in of_return), first)
+    for row in ours:
+        if row.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code):
+            return row
+    return first
