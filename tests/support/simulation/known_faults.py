@@ -160,6 +160,7 @@ def _of_hub() -> Iterator[tuple[str, Fault]]:
     yield "hub client", _stopped("c1", "agent", "machine-silent", f"c1, {_AGENT}")
     yield "hub disk", _full_disk("s1")
     yield "hub clock", _wrong_clock("c1")
+    yield "hub server's clock", _wrong_clock("s1")
     yield "hub token", _deleted_gateway_token("s1")
 
 

@@ -15,6 +15,7 @@ from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.faults import SOME_CLOCK, is_own_clock_wrong
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, ancestors, ranked_by_site
 from proconsul.domain.diagnosis.site_report import (
@@ -138,7 +139,27 @@ class SiteCollector:
             site = concerned_site(row.datacenter, primary, primary, known)
             if site in found:
                 found[site].append(received(row, row.datacenter))
-        return found
+        return self._with_own_clock(found, reports)
+
+    def _with_own_clock(
+        self, found: dict[str, list[Finding]], reports: Mapping[str, SiteReport]
+    ) -> dict[str, list[Finding]]:
+        """Each site compares its clock with ours. If most of them differ, the fault is ours."""
+        here = self._context.datacenter
+        others = [report for name, report in reports.items() if name != here]
+        skew = routes.CLOCK_SKEW
+        skewed = sum(any(row.cause == skew.code for row in report.findings) for report in others)
+        if not is_own_clock_wrong(skewed, len(others)):
+            return found
+        node = self._context.config.identity.node_name
+        remedy = skew.remedy_for(datacenter=here, node=node)
+
+        def placed(finding: Finding) -> Finding:
+            if finding.cause is not skew:
+                return finding
+            return replace(finding, fault=SOME_CLOCK + here, node=node, remedy=remedy)
+
+        return {name: list(map(placed, findings)) for name, findings in found.items()}
 
     async def _find_outages(
         self, reports: Mapping[str, SiteReport], known: set[str], silent: set[str]

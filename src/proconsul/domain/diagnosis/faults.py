@@ -29,6 +29,7 @@ VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
 SOME_CLOCK = f"{Component.CLOCK}/"
 """The fault of two clocks that differ, if it is not known which datacenter has the wrong one."""
+SKEWED_SITES_MIN = 2
 
 
 class Viewpoint(NamedTuple):
@@ -46,6 +47,15 @@ class Viewpoint(NamedTuple):
         """
         place = place_of(origin)
         return place not in self.branches or place == self.home or place_of(effect) in (place, "")
+
+
+def is_own_clock_wrong(skewed: int, others: int) -> bool:
+    """Returns True if our clock differs from those of `skewed` out of `others` responding sites.
+
+    It takes a majority and at least two, so that one hostile branch cannot blame us. Without this rule, a
+    wrong clock at the hub would be a fault of each of its hundred sites.
+    """
+    return skewed >= SKEWED_SITES_MIN and 2 * skewed > others
 
 
 def link_fault(*ends: str) -> str:

@@ -55,7 +55,7 @@ async def gather(
     covered = {name: members[name] for name in server.covered(members)}
     probed = await _ProbeRound(server, covered, timeout_s).run()
     findings = completed(
-        probed, server.datacenter, server.primary_datacenter, server.topology.relays
+        probed, server.datacenter, server.node, server.primary_datacenter, server.topology.relays
     )
     spokes = server.topology.spokes
     invited = server.branches - members.keys()  # A branch gets its role with the invitation.

@@ -6,6 +6,7 @@ Some facts follow only from all probes together:
     a member fails, and its fault stops calls on any route     is critical instead of a warning
     a gateway is in maintenance, and no other one takes calls  is critical, and has the outage as its fault
     a clock differs, but ours agrees with most datacenters     has the probed datacenter as its fault
+    the clocks of most other datacenters differ from ours      has our own clock as its fault
     a member fails behind a cut, or repeats another reason     is a detail
 """
 
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import cause_named, route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.faults import SOME_CLOCK
+from proconsul.domain.diagnosis.faults import SOME_CLOCK, is_own_clock_wrong
 from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import only_node
@@ -38,16 +39,14 @@ def of_health(finding: Finding, datacenter: str, seen_from: str) -> ProbeFinding
 
 
 def completed(
-    probed: Sequence[ProbedRoute], here: str, primary: str, relays: Collection[str]
+    probed: Sequence[ProbedRoute], here: str, node: str, primary: str, relays: Collection[str]
 ) -> tuple[ProbeFinding, ...]:
-    """Returns the findings of a server in `here`. Those about its own datacenter and the relays are first."""
+    """Returns the findings of the server `node`. Those about its datacenter and the relays are first."""
+    probed = _with_clocks_placed(probed, here, node)
     stoppers = {
         (row.cause, row.fault) for route in probed for row in route.findings if row.stops_calls
     }
     faults = {fault for _, fault in stoppers}
-    measured = (row for route in probed for row in route.found_by(FoundBy.ROUTE))
-    skewed = {row.datacenter for row in measured if row.fault.startswith(SOME_CLOCK)}
-    is_our_clock_right = 2 * len(skewed) < sum(route.reachable for route in probed)
     found: list[ProbeFinding] = []
     for route in sorted(
         probed, key=lambda route: (not route.local, route.datacenter not in relays)
@@ -60,13 +59,30 @@ def completed(
                 changes["depends_on"] = here, route.datacenter, primary
             if row.found_by.is_member and row.fault in faults:
                 changes["severity"] = Severity.CRITICAL
-            if row.fault == SOME_CLOCK and is_our_clock_right:
-                changes["fault"] = SOME_CLOCK + route.datacenter
             if has_no_gateway and cause_named(row.cause).is_planned:
                 changes |= {"severity": Severity.CRITICAL, "fault": gateways}
             placed = replace(row, **changes)
             found.append(placed if row.remedy else placed.with_steps(routes.ASK_BOTH_ENDS))
     return tuple(found)
+
+
+def _with_clocks_placed(probed: Sequence[ProbedRoute], here: str, node: str) -> list[ProbedRoute]:
+    """Says whose clock is wrong, as far as the majority shows it."""
+    measured = (row for route in probed for row in route.found_by(FoundBy.ROUTE))
+    skewed = {row.datacenter for row in measured if row.fault.startswith(SOME_CLOCK)}
+    reachable = {route.datacenter for route in probed if route.reachable}
+    is_ours_wrong = is_own_clock_wrong(len(skewed - {here}), len(reachable - {here}))
+    is_ours_right = 2 * len(skewed) < len(reachable)
+
+    def placed(row: ProbeFinding) -> ProbeFinding:
+        if is_ours_wrong and row.found_by is FoundBy.ROUTE and row.fault.startswith(SOME_CLOCK):
+            remedy = routes.CLOCK_SKEW.remedy_for(datacenter=here, node=node)
+            return replace(row, fault=SOME_CLOCK + here).with_steps(remedy)
+        if is_ours_right and row.fault == SOME_CLOCK:
+            return replace(row, fault=SOME_CLOCK + row.datacenter)
+        return row
+
+    return [replace(route, findings=tuple(map(placed, route.findings))) for route in probed]
 
 
 def _with_details_marked(route: ProbedRoute) -> Iterator[ProbeFinding]:

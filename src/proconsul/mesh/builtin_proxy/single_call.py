@@ -190,9 +190,12 @@ class SingleCall:
         self, route: DialRoute, seen: str, *, has_answered: bool = False
     ) -> CommandError:
         cause = await self._cause(route, has_answered=has_answered)
+        if cause is None:
+            hint = "`proconsul federation status` may show the cause."
+            return CommandError(f"Cannot reach {_name(route)}: {seen}\n{hint}")
         # The called site controls its catalog, and could otherwise hide a wrong certificate.
-        attempt = f"\nThe last attempt failed: {seen}" if cause and route.addresses else ""
-        return CommandError(f"Cannot reach {_name(route)}: {cause or seen}{attempt}")
+        attempt = f"\nThe last attempt failed: {seen}" if route.addresses else ""
+        return CommandError(f"Cannot reach {_name(route)}: {cause}{attempt}")
 
     async def _cause(self, route: DialRoute, *, has_answered: bool) -> str | None:
         """Returns a diagnosis from the intentions and the catalog. They may give none."""
