@@ -19,6 +19,7 @@ from proconsul.federation.sync.views import SiteView
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import run_to_completion
 from tests.sim.federation.layouts import (
+    hub_and_branch,
     one_server,
     only_primary,
     server_and_client,
@@ -229,3 +230,17 @@ def test_the_lost_token_of_a_machine_is_not_deleted_early(federation: Federation
     deleted = t1.wait(deleted_if_the_primary_has_no_tokens(), unit="agent")
     assert ordinary["AccessorID"] in deleted
     assert t1.get("/v1/acl/token/self", secrets(t1)["agent"])["AccessorID"] not in deleted
+
+
+@starts_from(hub_and_branch)
+def test_the_gateway_of_a_branch_gets_its_token_after_an_enrolment_with_a_new_key(
+    federation: Federation,
+) -> None:
+    """The agent still has the gateway's registration, with the token of the old key."""
+    s1, t1 = federation.machines.values()
+    old = secrets(t1)["gateway"]
+    t1.power_off()
+    s1.try_run("machines revoke -force -wait 1s dc2/t1")
+    assert t1.set_up(f"-force -join {federation.invite('dc2', '-role server -role gateway')}")
+    federation.until(s1.status)
+    assert not accepts(t1, old)

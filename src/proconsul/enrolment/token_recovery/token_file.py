@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
 
 from proconsul.domain.base import prepared
+from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.runtime import atomic_file, regular_file
 
 log = logging.getLogger("proconsul.agent")
@@ -22,6 +24,16 @@ class OwnTokens(msgspec.Struct, frozen=True):
     """The current secrets, by kind of token."""
     retired: tuple[str, ...] = ()
     """The hashes of deleted secrets, which the configuration may still have."""
+
+    def replaced_by(self, secrets: Mapping[str, str]) -> OwnTokens:
+        """Returns the file for the secrets of a new enrolment. It retires all others.
+
+        With the same key, the agent then has them revoked. With a new key, the stored registration of a
+        gateway still has one, which would pass for an operator's token and hide the new secret.
+        """
+        former = (*self.retired, *sorted(map(token_hash, self.secrets.values())))
+        current = set(map(token_hash, secrets.values()))
+        return OwnTokens(dict(secrets), tuple(row for row in former if row not in current))
 
 
 def read(data_dir: Path) -> OwnTokens:

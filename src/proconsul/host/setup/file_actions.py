@@ -22,7 +22,6 @@ from proconsul.domain.enrolment.machines import (
     SERVICE_OF_ROLE,
 )
 from proconsul.domain.federation.generations import latest_lineage
-from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.enrolment.declarations import missing_file
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.host import system as host
@@ -122,7 +121,6 @@ class WriteRaftState(HostAction):
 class WriteIdentity(HostAction):
     spec: MachineSpec
     keeps_key: bool
-    """With the same key, the agent remembers its former tokens, so that it can have them revoked."""
 
     @override
     def describe(self) -> str:
@@ -134,10 +132,7 @@ class WriteIdentity(HostAction):
         data = self.spec.data
         with host.as_owner(self.spec.directory):
             obtained.write_certificate(data)
-            old = token_file.read(data) if self.keeps_key else token_file.OwnTokens()
-            dropped = set(old.secrets.values()).difference(obtained.tokens.values())
-            retired = (*old.retired, *sorted(map(token_hash, dropped)))
-            token_file.write(data, token_file.OwnTokens(dict(obtained.tokens), retired))
+            token_file.write(data, token_file.read(data).replaced_by(obtained.tokens))
             if not self.keeps_key:
                 missing_file.reset(data, obtained.inherited)
             # `encrypt` holds one key, but there are several during a rotation.
