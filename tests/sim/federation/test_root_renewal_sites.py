@@ -17,6 +17,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService, Service
 from tests.support.simulation.templates import Layout
+from tests.support.simulation.views import verdicts
 from tests.support.simulation.years import (
     HOUR_S,
     YEAR_S,
@@ -334,3 +335,58 @@ def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(
     assert (renewal["Phase"], renewal["IsRenewal"]) == ("trust", True)
     s1.run("tls ca rotate -skip dc1/c1")
     assert set(s1.get("/v1/operator/agent-ca")["Roots"]).isdisjoint(renewal["Roots"])
+
+
+@pytest.mark.slow
+@starts_from(two_datacenters)
+def test_a_renewal_begins_again_if_its_key_is_lost_with_the_primary(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    _age_while_off(federation, DUE_ALONE_S)
+    before = roots_of(t1)
+    federation.network.kernel.skip(3.1 * HOUR_S)
+    federation.network.kernel.run(60, lambda: _phase(t1) == "trust")
+    s1.power_off()
+    federation.until(lambda: federation.promote("dc2", force=True), 60)
+    assert "dc2 has no signer" in t1.try_run("tls ca status").output
+    run_for_hours(federation, 8)
+    assert _phase(t1) == "stable"
+    assert before.isdisjoint(roots_of(t1))
+    s1.power_on()
+    federation.until(t1.status, 400)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+@starts_from(hub_and_branch)
+def test_a_restore_from_before_a_renewal_keeps_the_new_roots(
+    federation: Federation, datacenter: str
+) -> None:
+    server = federation.server(datacenter)
+    office, till = _office_and_till(federation)
+    _age_while_off(federation, DUE_S)
+    snapshot = federation.snapshot(datacenter)
+    _renew_all(federation, 4 * HOUR_S)
+    renewed = roots_of(server)
+    server.run(f"snapshot restore {snapshot}")
+    run_for_hours(federation, 5)
+    federation.until(lambda: office.calls(till) and till.calls(office), 300)
+    assert roots_of(server) == renewed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+@starts_from(hub_and_branch)
+def test_each_view_at_the_hub_warns_of_a_root_that_is_not_renewed(
+    federation: Federation, datacenter: str
+) -> None:
+    server = federation.server(datacenter)
+    settings = server.get("/v1/connect/ca/configuration")
+    settings["Config"]["DisableCrossSigning"] = True
+    server.put("/v1/connect/ca/configuration", settings)
+    for seconds in (DUE_S, 4.1 * YEAR_S):
+        skip(federation, seconds, 30)
+        run_for_hours(federation, 2)
+        finish_rotation(federation)
+    federation.sleep(120)
+    for view, verdict in verdicts(federation["s1"], ["dc1", "dc2"]).items():
+        assert (verdict.is_red, verdict.roots) == (False, {f"{datacenter} root-not-renewed"}), view

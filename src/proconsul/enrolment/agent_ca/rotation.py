@@ -121,10 +121,16 @@ class Rotation:
             return
         async with self._follower.lock:
             trust = self._trust()
-            is_settled = trust.phase is Phase.STABLE and trust.signing_root == root
             # Absent sites can verify only a root that its predecessor has cross-signed.
-            if is_settled and ca_state(self._context).signer(root):
+            if trust.signing_root != root or not ca_state(self._context).signer(root):
+                return
+            if trust.phase is Phase.STABLE or await self._is_lost_renewal(trust):
                 await commit_trust(self._context, await self._begin(trust, renews=root))
+
+    async def _is_lost_renewal(self, trust: Trust) -> bool:
+        """Returns True if the key of a renewal was lost with the primary, before anybody had a signer."""
+        is_unused = trust.phase is Phase.TRUST and _is_renewal(trust)
+        return is_unused and await self._has_lost_root(trust)
 
     async def _has_lost_root(self, trust: Trust) -> bool:
         if ca_state(self._context).signer(trust.roots[-1]):
