@@ -34,6 +34,7 @@ _FAULTS_OF_MACHINE = frozenset(
     {errno.EADDRINUSE, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC}
 )  # fmt: skip
 _KEY_LIKE = re.compile(r"[A-Za-z0-9+/]{20,}={1,2}|[A-Za-z0-9+]{24,}|proconsul1_\S+")
+_AFTER_POSITION = re.compile(r"(?<=: At )(\d+:\d+): .*", re.DOTALL)
 
 
 class ConfigFallback:
@@ -161,5 +162,9 @@ class ConfigFallback:
 
 
 def _without_secrets(error: str) -> str:
-    """A parser may quote what it has found, and the text goes to other machines."""
+    """Returns a text for other machines. Of a syntax error, that is only the position.
+
+    The parser quotes what it has found there, which may be a password or any part of a token without quotes.
+    """
+    error = _AFTER_POSITION.sub(r"\1", error)
     return _KEY_LIKE.sub(HIDDEN, redact_uuids(redact_credentials(error)))

@@ -11,8 +11,10 @@ from proconsul.config.last_good.directory import ConfigDirectory
 from proconsul.config.load import configuration_paths
 from proconsul.config.merge import merge
 from proconsul.config.sources import read_paths
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.host import texts
 from proconsul.host.stamp import Stamp
+from proconsul.util.errors import ConfigError
 
 _GENERATED = (
     texts.AGENT_FILE,
@@ -20,13 +22,23 @@ _GENERATED = (
     texts.FIRST_START_FILE,
     texts.SECRETS_FILE,
     texts.SOCKETS_FILE,
-    "service-*.json",
 )
 
 
-def is_generated(name: str) -> bool:
-    """Returns True for the name of a file that `setup` or `services add` writes."""
-    return any(fnmatchcase(name, pattern) for pattern in _GENERATED)
+def is_generated(path: Path) -> bool:
+    """Returns True for a file of `setup`, and for a valid one of `services add`. It blocks.
+
+    Operators also name their files `service-web.json`, so the content decides. A generated one that an edit
+    has broken counts as a new file of the operator. The agent then starts without that service.
+    """
+    if not fnmatchcase(path.name, "service-*.json"):
+        return path.name in _GENERATED
+    try:
+        (source,) = read_paths([str(path)], "", [])
+    except (ConfigError, OSError, ValueError):
+        return False
+    services = source.tree.get("service", ())
+    return any(MANAGED_BY.items() <= service.get("meta", {}).items() for service in services)
 
 
 def find_fallback(argv: Sequence[str]) -> ConfigFallback | None:

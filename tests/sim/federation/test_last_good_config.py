@@ -13,6 +13,7 @@ from proconsul.raft.store import LOCK_FILE
 from tests.sim.federation.layouts import hub_and_branch, one_server, server_and_client, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import AddedService
 
 CAUSE = "configuration-not-in-force"
 RACK = 'node_meta { rack = "7" }\n'
@@ -185,3 +186,19 @@ def test_a_machine_that_runs_with_the_copy_follows_its_new_address(federation: F
     federation.until(c1.is_ready, 20)
     c1.change_address()
     federation.until(lambda: s1.get("/v1/catalog/node/c1")["Node"]["Address"] == c1.address, 90)
+
+
+@pytest.mark.slow
+@starts_from(one_server)
+def test_a_typo_in_an_own_file_of_a_service_keeps_that_service_and_the_added_ones(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    own = s1.config / "service-own.json"
+    own.write_text(f'{{"service": {{"name": "own", "token": "{s1.token}"}}}}')
+    AddedService(s1, "added", [])
+    own.write_text(own.read_text()[:-1])
+    cut_power(s1)
+    federation.until(s1.is_ready, 20)
+    assert {"own", "added"} <= s1.get("/v1/agent/services").keys()
+    assert "of service-own.json are not in force" in findings(s1)

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
+from proconsul.app.fallback import ConfigFallback
 from proconsul.config.last_good.credentials import is_credential
 from proconsul.config.last_good.directory import ConfigDirectory
 from proconsul.config.last_good.record import LastGood
 from proconsul.config.schema import SETTINGS
+from proconsul.config.sources import parse_text
 from proconsul.host.own_files import is_generated
 from proconsul.settings.agent import AgentConfig
+from proconsul.util.errors import ConfigError
 
 TYPO = "\nports {"
 TOKEN = 'acl {\n tokens {\n default = "old"\n }\n}'
+ADDED = '{"service": {"name": "a", "meta": {"managed-by": "proconsul"}}}'
 S3 = """snapshot_agent { aws_storage {
   s3_bucket = "b"
   s3_region = "r"
@@ -23,8 +28,10 @@ S3 = """snapshot_agent { aws_storage {
 } }"""
 
 
-def load(path: Path, copy: str, present: dict[str, str], reloaded: str = "") -> AgentConfig:
-    """`copy` and `reloaded` are the earlier contents of local.hcl."""
+def load(
+    path: Path, copy: str, present: dict[str, str], reloaded: str = "", file: str = "local.hcl"
+) -> AgentConfig:
+    """`copy` and `reloaded` are the earlier contents of `file`."""
     agent = f"""data_dir = "{path}/data"
         bind_addr = "127.0.0.1"
         server = true
@@ -32,7 +39,7 @@ def load(path: Path, copy: str, present: dict[str, str], reloaded: str = "") -> 
         snapshot_agent {{}}"""
     for name, text in {"agent.hcl": agent, **present}.items():
         (path / name).write_text(text)
-    record = LastGood({"local.hcl": copy}, {"local.hcl": reloaded or copy})
+    record = LastGood({file: copy}, {file: reloaded or copy})
     return ConfigDirectory([f"-config-dir={path}"], path, is_generated).load_copy(record).config
 
 
@@ -89,11 +96,45 @@ def test_generated_files_are_the_present_ones_and_new_own_files_are_left_out(
     tmp_path: Path,
 ) -> None:
     present = {
-        "service-a.json": '{"service": {"name": "a"}}',
+        "service-a.json": ADDED,
         "b.hcl": 'service { name = "b" }',
         "local.hcl": TYPO,
     }
     assert [row["Name"] for row in load(tmp_path, "", present).service_definitions] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("present", "names"),
+    [('{"service": ', ["own"]), ('{"service": {"nmae": "own"}}', ["own"]), (ADDED, ["a"])],
+)
+def test_an_operators_file_has_a_copy_even_if_it_is_named_like_a_generated_one(
+    tmp_path: Path, present: str, names: list[str]
+) -> None:
+    own = '{"service": {"name": "own"}}'
+    config = load(tmp_path, own, {"service-a.json": present}, file="service-a.json")
+    assert [row["Name"] for row in config.service_definitions] == names
+
+
+@pytest.mark.parametrize("broken", [ADDED[:-1], ADDED.replace("name", "nmae")])
+def test_a_broken_file_of_services_add_is_left_out(tmp_path: Path, broken: str) -> None:
+    assert not load(tmp_path, "", {"service-a.json": broken}).service_definitions
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "token = 6a1253d2-1785-24fd-91c2-f8e78c745511 }",
+        "encrypt = pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=",
+        "password = hunter2",
+        'password "hunter2"',
+    ],
+)
+def test_the_finding_has_only_the_position_of_a_syntax_error(tmp_path: Path, line: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        parse_text(line, "hcl", "local.hcl")
+    fallback = ConfigFallback(ConfigDirectory([], tmp_path, is_generated), tmp_path)
+    fallback.use_copy(load(tmp_path, "", {}), str(caught.value), are_files_valid=False)
+    assert re.search(r"failed to parse local\.hcl: At 1:\d+$", fallback.fault)
 
 
 def test_a_reload_vouches_only_for_the_settings_that_it_applies(tmp_path: Path) -> None:

@@ -32,12 +32,12 @@ class ConfigDirectory:
 
     argv: Sequence[str]
     path: Path
-    is_generated: Callable[[str], bool]
-    """Returns True for the name of a file that one of our commands has written."""
+    is_generated: Callable[[Path], bool]
+    """Returns True for a file that one of our commands has written."""
 
     def own_files(self) -> FileTexts:
         """Returns the present content of the operator's own files."""
-        names = (name for name in self._names() if not self.is_generated(name))
+        names = (name for name in self._names() if not self.is_generated(self.path / name))
         return {name: _text_of(self.path / name) for name in names}
 
     def load_copy(self, record: LastGood) -> Loaded:
@@ -60,10 +60,10 @@ class ConfigDirectory:
 
     def _load(self, copies: FileTexts, *, parses_present: bool) -> Loaded:
         present = self.own_files()
-        generated = [str(self.path / name) for name in self._names() if self.is_generated(name)]
-        sources = read_paths(generated, "", [])
+        generated = [name for name in self._names() if name not in present]
+        sources = read_paths([str(self.path / name) for name in generated], "", [])
         lacks_snapshot_key = False
-        for name in copies.keys() | present.keys():
+        for name in {*copies, *present}.difference(generated):
             copy = self._parse(name, copies.get(name, ""))
             text = present.get(name, "")
             if parses_present and (parsed := self._parse_if_valid(name, text)) is not None:
