@@ -1,7 +1,8 @@
 """The one client by which an agent's reports query the servers of any datacenter, with the caller's token.
 
-`call` raises, and the other methods return a response or a finding. It is not for the calls between servers,
-which carry no token and choose their connection.
+`call` raises, and the other methods return a response or a finding. `InventoryClient` builds on it, and
+collects the failures of one report as gaps. It is not for the calls between servers, such as those of
+`SiteWatch`, which carry no token and choose their connection.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class SiteClient:
         *,
         stale: bool = True,
     ) -> ResponseT:
-        """Returns the response, which is stale by default, as there may be no leader. Raises `FAILURES`."""
+        """Returns the response, or raises `FAILURES`. By default it may be stale, so no leader is needed."""
         if hasattr(request, "token"):
             request = with_options(request, token=self.token, allow_stale=stale)
         try:
@@ -78,24 +79,22 @@ class SiteClient:
     async def datacenters(self) -> SiteResponse[list[str] | None]:
         """Returns the datacenters that have a known server, and give reports to ours."""
         request = DatacentersRequest(for_reports=True)
-        return await self._ask(methods.CATALOG_LIST_DATACENTERS, request, self.home)
+        return await self._query(methods.CATALOG_LIST_DATACENTERS, request, self.home)
 
     async def read(
         self, method: Method[DCSpecificRequest, T], datacenter: str, *, stale: bool = True
     ) -> SiteResponse[T]:
         """Makes a call without arguments."""
-        return await self._ask(
+        return await self._query(
             method, DCSpecificRequest(datacenter=datacenter), datacenter, stale=stale
         )
 
     async def peers(self, datacenter: str) -> SiteResponse[list[RaftServer]]:
         """Returns the members of Raft. Servers of Consul answer this, too."""
         reply = await self.read(methods.OPERATOR_RAFT_GET_CONFIGURATION, datacenter)
-        return (
-            SiteResponse((reply.value.servers or [])[:SERVERS_MAX])
-            if reply.value
-            else SiteResponse(problem=reply.problem)
-        )
+        if not reply.value:
+            return SiteResponse(problem=reply.problem)
+        return SiteResponse((reply.value.servers or [])[:SERVERS_MAX])
 
     async def probe_report(
         self,
@@ -128,9 +127,12 @@ class SiteClient:
         method = methods.INTERNAL_SERVER_DETAILS
         return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
 
-    async def last_known(self) -> SiteResponse[LastKnown]:
-        """Returns when a server of our datacenter last saw the others."""
-        return await self._ask(methods.FEDERATION_LAST_KNOWN, LastKnownRequest(), self.home)
+    async def last_known(
+        self, about: str = "", timeout_s: float = RESPONSE_TIMEOUT_S
+    ) -> SiteResponse[LastKnown]:
+        """Returns when one of our servers last saw the others, and what it remembers of the site `about`."""
+        request = LastKnownRequest(about=about)
+        return await self._query(methods.FEDERATION_LAST_KNOWN, request, self.home, timeout_s)
 
     async def _report(
         self,
@@ -148,19 +150,17 @@ class SiteClient:
             neighbours_only=coverage.neighbours_only,
         )
         asked = f"{node} in {datacenter}" if node else datacenter
-        reply = await self._ask(method, request, asked, timeout_s)
+        reply = await self._query(method, request, asked, timeout_s)
+        if not reply.value:
+            return SiteResponse(problem=reply.problem)
         try:
-            return (
-                SiteResponse(msgspec.json.decode(reply.value.document, type=prepared(kind)))
-                if reply.value
-                else SiteResponse(problem=reply.problem)
-            )
+            return SiteResponse(msgspec.json.decode(reply.value.document, type=prepared(kind)))
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
             finding = requests.CANNOT_PROBE.found(reason, remedy=requests.USE_SAME_VERSION)
             return SiteResponse(problem=FindingRow.of(finding))
 
-    async def _ask(
+    async def _query(
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,

@@ -14,7 +14,7 @@ from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAutho
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import DisabledError
-from proconsul.domain.federation.history import LastKnown, LastKnownRequest
+from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
@@ -74,12 +74,7 @@ class InventoryClient:
 
     async def last_known(self, about: str = "") -> LastKnown:
         """Returns what a server of our datacenter remembers of another; nothing if it cannot be asked."""
-        try:
-            return await self.call(
-                methods.FEDERATION_LAST_KNOWN, LastKnownRequest(about=about), PING_S
-            )
-        except FAILURES:
-            return LastKnown()
+        return (await self._client.last_known(about, PING_S)).value or LastKnown()
 
     async def optional(
         self,
