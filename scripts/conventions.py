@@ -46,8 +46,8 @@ VERDICTS_IN_VIEWS = {
     for path, count in {
         "cli/federation/matrix.py": 1,
         "cli/mesh/why.py": 1,
-        "diagnostics/overview/causes.py": 4,
-        "host/status/site_services.py": 2,
+        "diagnostics/overview/causes.py": 3,
+        "host/status/site_services.py": 1,
     }.items()
 }
 """How many verdicts each of these views still reaches itself. Lower a number, but never raise or add one."""

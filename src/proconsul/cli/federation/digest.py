@@ -48,7 +48,7 @@ def status_groups(
 def notable_rows(
     report: FederationStatus, ranked: Sequence[RankedFinding]
 ) -> tuple[ProbedRoute, ...]:
-    """Returns ours, the primary and the relays, and some rows with a root cause or that are offline."""
+    """Returns the routes to our datacenter, the primary, the relays, and some faulty or offline sites."""
     roots = dict.fromkeys(finding.datacenter for finding, root in ranked if root is None)
     away = sorted(
         (row for row in report.datacenters if row.offline), key=lambda row: row.last_seen or ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report
@@ -51,9 +51,10 @@ def show(parsed: Parsed) -> int:
 
 
 def _lines(report: h.HistoryReport) -> Iterator[str]:
-    """Sites with the same lines share them, as after a restart of the hub.
+    """Yields the report. Sites with equal lines share a paragraph, as after a restart of the hub.
 
-    Every new site begins with an unknown time of its own length, so several of those share one paragraph.
+    Each new site begins with an unknown time of a different length, which would prevent that. So if several
+    sites begin late, one sentence covers those times.
     """
     yield f"From {_moment(report.since)} to {_moment(report.until)} (UTC):"
     groups: dict[tuple[str, ...], list[str]] = {}
@@ -65,13 +66,7 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
         lines = tuple(line for _, line in sorted(_rows(site, gaps)))
         groups.setdefault(lines, []).append(site.name)
     if late:
-        first = _moment(min(late.values()))
-        last = _moment(max(late.values()))
-        end = first if first == last else f"a time between {first} and {last}"
-        yield from (
-            "",
-            f"Unknown at first: nobody observed {some_names([*late], NAMES_MAX)} until {end}.",
-        )
+        yield from ("", _late_sentence(late))
     quiet = groups.pop((), [])
     for lines, names in groups.items():
         yield from ("", f"{some_names(names, NAMES_MAX)}:", *lines)
@@ -80,6 +75,14 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
         yield from ("", f"Observed {time}, with nothing to show: {some_names(quiet, NAMES_MAX)}.")
     if report.datacenter != report.primary_datacenter:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
+
+
+def _late_sentence(late: Mapping[str, str]) -> str:
+    """`late` has the time of the first observation by site."""
+    first = _moment(min(late.values()))
+    last = _moment(max(late.values()))
+    end = first if first == last else f"a time between {first} and {last}"
+    return f"Unknown at first: nobody observed {some_names([*late], NAMES_MAX)} until {end}."
 
 
 def _begins_late(site: h.SiteEntries, report: h.HistoryReport) -> bool:
@@ -92,6 +95,7 @@ def _begins_late(site: h.SiteEntries, report: h.HistoryReport) -> bool:
 
 
 def _rows(site: h.SiteEntries, gaps: Sequence[h.UnknownPeriod]) -> Iterator[tuple[str, str]]:
+    """Yields each line with its time, for sorting. A state such as the leader is shown when it changes."""
     for gap in gaps:
         yield _row(gap.began, _length(gap), "unknown: nobody observed the site")
     states: dict[tuple[str, str], str] = {}
@@ -100,7 +104,8 @@ def _rows(site: h.SiteEntries, gaps: Sequence[h.UnknownPeriod]) -> Iterator[tupl
         text += " [the site's own account]" if entry.is_account else ""
         text += " [repeatedly in this time]" if entry.is_summary else ""
         if entry.is_state:
-            if states.get((entry.cause, entry.name), entry.node) != entry.node or entry.is_summary:
+            previous = states.get((entry.cause, entry.name), entry.node)
+            if previous != entry.node or entry.is_summary:
                 yield _row(entry.began, "", text)
             states[entry.cause, entry.name] = entry.node
         elif entry.is_instant:

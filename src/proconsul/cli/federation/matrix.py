@@ -57,7 +57,7 @@ def show_matrix(parsed: Parsed) -> int:
     out_result(parsed, document, "" if wants_json(parsed) else "\n\n".join(paragraphs))
     rows = (*(cause.problem for cause in report.causes), *others)
     severities = (report.state.severity, *(row.severity for row in rows))
-    return int(any(severity and severity.is_fault for severity in severities))
+    return 1 if any(severity and severity.is_fault for severity in severities) else 0
 
 
 def _beyond_probes(client: Client, report: MatrixReport) -> list[RankedRow]:
@@ -75,7 +75,11 @@ def _beyond_probes(client: Client, report: MatrixReport) -> list[RankedRow]:
 def _ranked_together(
     report: MatrixReport, others: Sequence[RankedRow]
 ) -> tuple[MatrixReport, list[RankedRow]]:
-    """Ranks both lists as one. A cause of the matrix that follows from one of `others` moves behind them."""
+    """Ranks the causes of the matrix together with the sites' own findings, and returns both again.
+
+    If one of `others` explains a cause that cuts no link, that cause leaves the matrix. It is appended to
+    `others` as a consequence, so that only the remedy of its root cause is shown.
+    """
     problems = (*(cause.problem for cause in report.causes), *others)
     roots = dict(root_causes_first(map(received_finding, problems)))
     of_sites = {*map(received_finding, others)}
@@ -96,7 +100,7 @@ def _ranked_together(
 def _site_findings(
     parsed: Parsed, report: MatrixReport, rows: Sequence[RankedRow]
 ) -> Iterator[str]:
-    """Yields a paragraph for each. A consequence has no remedy of its own."""
+    """Yields a paragraph for each finding. A consequence has no remedy of its own."""
     titles = {(row.problem.datacenter, row.problem.cause): row.title for row in report.causes}
     shown = rows if parsed["all"] else rows[:TABULATED_MAX]
     for row in shown:
@@ -148,9 +152,21 @@ def _tables(report: MatrixReport) -> Iterator[str]:
         [_summary(row, report) for row in datacenters],
     )
     yield from topology_lines(report.relays or (), report.spokes or (), branches)
-    is_large = len(datacenters) > TABULATED_MAX
-    noun, outer = ("spoke", report.spokes or ()) if is_large else ("branch", branches)
-    names = [row.name for row in datacenters if row.name not in outer]
+    yield from _link_tables(report)
+    replicas = [
+        [row.name, kind.kind, _state(kind), _lag(kind), kind.last_success or "never"]
+        for row in datacenters
+        for kind in row.replication
+    ]
+    yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
+
+
+def _link_tables(report: MatrixReport) -> Iterator[str]:
+    """Yields a grid of links, and a list for the branches. With many sites, the list has all spokes."""
+    is_large = len(report.datacenters) > TABULATED_MAX
+    noun = "spoke" if is_large else "branch"
+    outer = (report.spokes if is_large else report.branches) or ()
+    names = [row.name for row in report.datacenters if row.name not in outer]
     cells = {(link.source, link.to): _cell(link) for link in report.links}
     if any(source in names and to in names for source, to in cells):
         grid = [[source, *(cells.get((source, to), "-") for to in names)] for source in names]
@@ -164,12 +180,6 @@ def _tables(report: MatrixReport) -> Iterator[str]:
         if (site, name) in cells or (name, site) in cells
     ]
     yield from table([noun.title(), "Link with", f"From the {noun}", f"To the {noun}"], pairs)
-    replicas = [
-        [row.name, kind.kind, _state(kind), _lag(kind), kind.last_success or "never"]
-        for row in datacenters
-        for kind in row.replication
-    ]
-    yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
 
 
 def _summary(row: MatrixDatacenter, report: MatrixReport) -> list[str]:

@@ -17,14 +17,15 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.federation.digest import ALL_FLAG, headline, notable_rows, status_groups
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
+from proconsul.cli.federation.route_rows import HEAD, has_failed_member, member_lines, summary_cells
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.reports import decode_report, topology_lines, what_to_do
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.faults import Viewpoint
-from proconsul.domain.diagnosis.findings import Cause, Component, Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
-from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, ProbeFinding
+from proconsul.federation.status.probed_route import FoundBy, ProbeFinding
 from proconsul.federation.status.status_report import FederationStatus, ReplicationRow
 from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
 from proconsul.util.command_errors import error_prefix
@@ -111,18 +112,16 @@ def render(report: FederationStatus, *, shows_all: bool = False) -> Iterator[str
         yield from headline(status_groups(report, ranked))
         yield ""
         rows = notable_rows(report, ranked)
-    head = ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"]
-    yield columnize(
-        [head, *(_summary(row, row.datacenter in report.outbound_only) for row in rows)]
-    )
+    cells = (summary_cells(row, row.datacenter in report.outbound_only) for row in rows)
+    yield columnize([HEAD, *cells])
     of_peers = {finding for finding, row in shown.items() if row.found_by is FoundBy.PEERING}
     others = [row for row in ranked if (row.root or row.finding) not in of_peers]
     yield from _findings(report, others, shows_all=shows_all)
     troubled = {finding.datacenter for finding, root in ranked if root is None}
     troubled.update(row.datacenter for row in rows if row.unusable_gateways)
     for row in rows:
-        if shows_all or (row.datacenter in troubled and _has_failed_member(row)):
-            yield from _members(row)
+        if shows_all or (row.datacenter in troubled and has_failed_member(row)):
+            yield from member_lines(row)
     if report.peering:
         yield from _peers(report.peering)
 
@@ -156,7 +155,9 @@ def _findings(
     probes = report.shown()
     consequences: dict[Finding, list[Finding]] = {}
     for finding, root in ranked:
-        consequences.setdefault(root or finding, []).extend([finding] if root else [])
+        effects = consequences.setdefault(root or finding, [])
+        if root:
+            effects.append(finding)
     counts = Counter[Cause]()
     omitted: list[Finding] = []
     for root, effects in consequences.items():
@@ -250,89 +251,3 @@ def _replication(status: ReplicationRow) -> str:
         )
     unreported = "" if status.is_checked else ", which does not report on it"
     return f"runs on the leader of this datacenter{unreported}"
-
-
-def _summary(row: ProbedRoute, is_outbound_only: bool) -> list[str]:
-    role = "own" if row.local else "primary" if row.primary else "branch" if row.branch else ""
-    roles = ", ".join(filter(None, (role, "outbound-only" if is_outbound_only else "")))
-    name = f"{row.datacenter} ({roles})" if roles else row.datacenter
-    if row.offline:
-        return [name, "offline", *[_DASH] * 4, f"last contact {row.last_seen or 'not known here'}"]
-    return [
-        name,
-        "NO" if not row.reachable else "PARTLY" if row.problems else "yes",
-        _milliseconds(row.round_trip_ms) + (f" via {row.via}" if row.via else ""),
-        row.leader or _DASH,
-        _servers(row),
-        _gateways(row),
-        (row.failure and row.failure.hop)
-        or ", ".join(failure.part for failure in (*row.problems, *row.health_faults[:1]))
-        or _DASH,
-    ]
-
-
-def _servers(row: ProbedRoute) -> str:
-    """Corrects the counts of gossip, which lags, and also takes a server behind a broken route for failed."""
-    servers = row.probes_of(FoundBy.SERVER)
-    returned = sum(not server.failed_hop and server.status == "failed" for server in servers)
-    alive = row.alive_servers + returned
-    failed = row.failed_servers - returned
-    if not failed:
-        return f"{alive} alive"
-    if row.failure and row.failure.fault.partition("/")[0] in (Component.GATEWAY, Component.LINK):
-        return f"{alive + failed} unknown"
-    return f"{alive} alive, {failed} failed"
-
-
-def _gateways(route: ProbedRoute) -> str:
-    """Counts the first hop only. The primary's gateways are that hop only if we have none."""
-    if not (gateways := route.probes_of(FoundBy.GATEWAY)):
-        return "none"
-    gateways = [gateway for gateway in gateways if gateway.source == gateways[0].source]
-    if not any(gateway.used for gateway in gateways):
-        return f"0 of {len(gateways)} used"
-    working = sum(not gateway.failed_hop or route.lacks_servers(gateway) for gateway in gateways)
-    return f"{working} of {len(gateways)} work"
-
-
-def _has_failed_member(row: ProbedRoute) -> bool:
-    return bool(row.unusable_gateways or row.found_by(FoundBy.SERVER, FoundBy.GATEWAY))
-
-
-def _members(row: ProbedRoute) -> Iterator[str]:
-    """Yields what the probes of a datacenter's gateways and servers have measured."""
-    cells = [
-        [
-            f"  gateway {gateway.address}",
-            gateway.source,
-            _gateway_state(row, gateway),
-            f"last dial {gateway.last_dial}",
-            _milliseconds(gateway.round_trip_ms),
-        ]
-        for gateway in row.probes_of(FoundBy.GATEWAY)
-    ]
-    lines = [columnize(cells)] if cells else []
-    for server in row.probes_of(FoundBy.SERVER):
-        failure = row.failure_of(server)
-        state = f"{failure.hop} failed" if failure else "answers"
-        place = f" at {server.address}" if server.address else ""
-        lines.append(f"  server {server.node}{place}: {server.status}, {state}")
-    said = "", row.failure.reason if row.failure else ""
-    failed = (each for each in row.found_by(FoundBy.GATEWAY) if each.reason not in said)
-    lines += (f"  gateway {each.target}: {printable(each.reason)}" for each in failed)
-    lines += (f"  gateway {g.address} is not used: {g.reason}" for g in row.unusable_gateways)
-    if lines:
-        yield f"\nProbes of {row.datacenter}:"
-        yield from lines
-
-
-def _gateway_state(route: ProbedRoute, gateway: Probe) -> str:
-    if route.lacks_servers(gateway):
-        return "leads to no server"
-    if failure := route.failure_of(gateway):
-        return f"{failure.hop} failed"
-    return "works" if gateway.used else "answers, but is not used"
-
-
-def _milliseconds(value: float | None) -> str:
-    return _DASH if value is None else f"{value:.1f} ms"

@@ -228,6 +228,28 @@ def _of_mesh(
             yield _Symptom(fault, Component.LINK, "", State.DEGRADED, problem, link=cut)
 
 
+def _title(fault: str, symptoms: Sequence[_Symptom]) -> str:
+    """Returns the most specific heading for a fault, given the symptoms of that fault itself."""
+    kind, _, place = fault.partition("/")
+    members = [symptom for symptom in symptoms if symptom.node and symptom.kind == kind]
+    first = cause_named(symptoms[0].problem.cause)
+    if any(symptom.problem.cause == routes.NO_LEADER.code for symptom in symptoms):
+        return f"{place} has no leader"
+    has_detour = any(symptom.problem.cause == routes.DETOUR.code for symptom in symptoms)
+    if has_detour and kind == Component.LINK:
+        return f"The link between {place} is broken"
+    if first.is_planned:
+        return "A gateway is in maintenance"
+    if first.title and first.component == kind:
+        return first.title.format(place)
+    if len(members) > 1:
+        return f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
+    if members:
+        verb = "cannot be reached" if len(members[0].problem.suspects) > 1 else "fails"
+        return f"{members[0].label} in {place} {verb}"
+    return _TITLES.get(kind, "{} does not answer").format(place)
+
+
 def _cause(
     fault: str,
     symptoms: Sequence[_Symptom],
@@ -238,26 +260,9 @@ def _cause(
 
     `severities` are those of the findings that `federation status` shows for this cause.
     """
-    kind, _, place = fault.partition("/")
+    place = fault.partition("/")[2]
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
-    members = [symptom for symptom in own if symptom.node and symptom.kind == kind]
-    first = cause_named(own[0].problem.cause)
-    title = _TITLES.get(kind, "{} does not answer").format(place)
-    if any(symptom.problem.cause == routes.NO_LEADER.code for symptom in own):
-        title = f"{place} has no leader"
-    elif kind == Component.LINK and any(
-        symptom.problem.cause == routes.DETOUR.code for symptom in own
-    ):
-        title = f"The link between {place} is broken"
-    elif first.is_planned:
-        title = "A gateway is in maintenance"
-    elif first.title and first.component == kind:
-        title = first.title.format(place)
-    elif len(members) > 1:
-        title = f"{len(members)} {kind.removesuffix('s')}s of {place} fail"
-    elif members:
-        verb = "cannot be reached" if len(members[0].problem.suspects) > 1 else "fails"
-        title = f"{members[0].label} in {place} {verb}"
+    title = _title(fault, own)
     labels = dict.fromkeys(symptom.label for symptom in symptoms if symptom.label)
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)

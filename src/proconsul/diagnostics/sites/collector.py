@@ -38,10 +38,10 @@ ROUTE_FRESH_S = 30.0
 ABSENCE_FRESH_S = 300.0
 """The same for an often-offline site, whose absence is part of an ordinary day."""
 CLEARED_FRESH_S = 3600.0
-"""The same for a site whose route had no fault, until its report changes. A till that is switched off at
-night must not cost a metered link the handshakes of a probe every 30 s."""
+"""The same for a site whose route had no fault, until its report changes. Otherwise, a till that is switched
+off at night would cause a probe every 30 s, whose handshakes are expensive on a metered link."""
 FOLLOWED_PROBES_S = 5.0
-"""How long such a request waits for probes. Prometheus gives up after 10 s."""
+"""How long a request with `follow` waits for probes. Prometheus gives up after 10 s."""
 
 
 class SiteCollector:
@@ -63,11 +63,11 @@ class SiteCollector:
 
         Raises `NoPathToDatacenterError` if the named site is unknown, or not visible from a branch.
         """
-        known = self._known()
+        known = self._parts.known_sites()
         results = await self._read_reports(request, known)
         shown = [request.site] if request.site else sorted(results)
-        reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
-        silent = {name for name, row in results.items() if row == NoReport()}
+        reports = _reports(results)
+        silent = _silent(results)
         found = await self._of_sites(request, results, shown, known)
         outages = await self._find_outages(reports, known, silent)
         outages = [outage for outage in outages if outage.site in shown]
@@ -94,21 +94,19 @@ class SiteCollector:
     ) -> dict[str, tuple[list[Finding], SiteReport | None]]:
         """Follows all sites or only ours, and returns their unfiltered findings and their reports.
 
-        The findings are those of `findings`, except that none names a caller. So the permission for one
-        service decides later who may read it.
+        Unlike in a response, the outage of a service names no caller. Each finding then concerns at most one
+        service, so the history can later filter it by the permission for that service alone.
         """
-        known = self._known()
+        known = self._parts.known_sites()
         request = FindingsRequest(follow=True)
         if all_sites:
             results = await self._read_reports(request, known)
         else:
             results = await self.watch.latest([self._context.datacenter])
-        reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
-        silent = {name for name, row in results.items() if row == NoReport()}
+        reports = _reports(results)
         found = await self._of_sites(request, results, sorted(results), known)
-        for outage in await self._find_outages(
-            reports, known, silent | self._parts.recorder.silent()
-        ):
+        silent = _silent(results) | self._parts.recorder.silent()
+        for outage in await self._find_outages(reports, known, silent):
             found[outage.site].append(outage._replace(caller="").finding(lambda *_: True))
         return {name: (findings, reports.get(name)) for name, findings in found.items()}
 
@@ -121,8 +119,8 @@ class SiteCollector:
     ) -> dict[str, list[Finding]]:
         """Returns the findings of the `shown` sites, apart from the outages of services."""
         primary = self._context.config.identity.primary_datacenter
-        reports = {name: row for name, row in results.items() if isinstance(row, SiteReport)}
-        silent = {name for name in shown if results[name] == NoReport()}
+        reports = _reports(results)
+        silent = _silent(results).intersection(shown)
         routes_found = await self._probe_routes(request, silent, reports)
         found: dict[str, list[Finding]] = {name: [] for name in shown}
         for name in shown:
@@ -133,7 +131,7 @@ class SiteCollector:
             else:
                 own = [self._own_finding(row, name) for row in result.findings]
                 found[name] += _merged(own, of_route)
-        # A site that has never connected has no list, so the primary's list has what concerns it.
+        # A finding about a site that has never connected is shown at the primary, which has reported it.
         for row in reports.get(primary, SiteReport()).about_others:
             site = concerned_site(row.datacenter, primary, primary, known)
             if site in found:
@@ -143,7 +141,7 @@ class SiteCollector:
     async def _find_outages(
         self, reports: Mapping[str, SiteReport], known: set[str], silent: set[str]
     ) -> list[Outage]:
-        """Compares the reports only if they have changed, because the history asks all the time."""
+        """Compares the reports only if they have changed, because the history calls this every 5 s."""
         is_branch = self._context.is_branch  # It does not know all datacenters.
         inputs = reports, known, silent, is_branch
         if inputs != self._outages[0]:
@@ -183,8 +181,9 @@ class SiteCollector:
         symptoms: dict[str, frozenset[str] | None] = dict.fromkeys(silent)
         for name, report in reports.items():
             symptoms[name] = frozenset(row.cause for row in report.findings)
+        seen_before = symptoms.keys() & self._symptoms.keys()
         self._routes.forget(
-            [name for name, now in symptoms.items() if now != self._symptoms.get(name, now)]
+            [name for name in seen_before if symptoms[name] != self._symptoms[name]]
         )
         self._symptoms |= symptoms
         doubtful = silent | (suspects & {request.site} if request.site else suspects)
@@ -202,16 +201,10 @@ class SiteCollector:
         is_away = name in self._context.membership.roles.often_offline
         return ABSENCE_FRESH_S if is_away else ROUTE_FRESH_S
 
-    def _known(self) -> set[str]:
-        """Returns all datacenters, also those that are listed but have never connected."""
-        record = self._context.membership.current
-        listed = {row.datacenter for row in record.members()}
-        return {self._context.datacenter, *self._parts.recorder.datacenters(), *listed}
-
     async def _authorizers(
         self, token: str, authorizer: Authorizer, sites: set[str], reports: Mapping[str, SiteReport]
     ) -> dict[str, Authorizer]:
-        """Returns the token's permissions as each site would decide them, unless they are not known."""
+        """Returns the token's permissions in each site. A site is left out if they cannot be resolved."""
         authorizers = {self._context.datacenter: authorizer}
         for name in sorted(sites & reports.keys() - authorizers.keys()):
             with suppress(ProconsulError):
@@ -250,6 +243,14 @@ class SiteCollector:
         reason = f"{name} did not report in time, and no fault of its route is known"
         remedy = investigate("run `proconsul federation status`, which probes its route")
         return health.SITE_UNREPORTED.found(reason, datacenter=name, remedy=remedy)
+
+
+def _reports(results: Mapping[str, SiteReport | NoReport]) -> dict[str, SiteReport]:
+    return {name: row for name, row in results.items() if isinstance(row, SiteReport)}
+
+
+def _silent(results: Mapping[str, SiteReport | NoReport]) -> set[str]:
+    return {name for name, row in results.items() if row == NoReport()}
 
 
 def _visible(finding: Finding, authorizer: Authorizer, of_site: Authorizer | None) -> Finding:

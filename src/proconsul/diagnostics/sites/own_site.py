@@ -1,7 +1,7 @@
 """`Status.Findings`: the report of this server's datacenter. Any server makes it, also without a leader.
 
-It works only while somebody asks, as the history does. It sends nothing to other datacenters
-unless there is a fault.
+It computes a report only on request, although the history requests one all the time. It sends nothing to
+other datacenters unless there is a fault.
 """
 
 from __future__ import annotations
@@ -51,12 +51,13 @@ from proconsul.util.throttle import TokenBucket
 WAIT_S = 900.0
 """How long a call blocks while nothing changes."""
 LOOK_S = 2.0
+"""How often a blocked call checks for a change."""
 CPU_SHARE_MAX = 0.05
-"""A large catalog is summarised less often."""
+"""The share of a core that summaries may use. So a large catalog is summarised less often."""
 FOLLOWED_MS_PER_S = 5
 """The processor time for summaries that only followers wait for. It is half a percent of a core."""
 FOLLOWED_BURST_MS = 3000
-"""After a quiet time, so much may be spent without delay, so that a rare change is seen promptly."""
+"""The processor time that may be spent without delay after a quiet time, so rare changes show promptly."""
 INSPECTION_S = 30.0
 MACHINES_PER_S_MAX = 2.0
 """An inspection costs each machine a TLS handshake, so a large datacenter is inspected less often."""
@@ -87,7 +88,7 @@ class OwnSite:
         self._summarised: object = None
         """The versions of the data from which `_summary` was made."""
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
-        self._inspected: object = None
+        self._inspected_leader: object = None
         self._site_upkeep = SingleFlight.of_task(
             "site-upkeep", self._upkeep_of_servers, context.spawn, 0.0
         )
@@ -142,11 +143,17 @@ class OwnSite:
         return row.datacenter not in ("", self._context.datacenter)
 
     async def _findings(self, request: SiteReportRequest) -> tuple[FindingRow, ...]:
-        """An inspection that hangs, as on a dead disk, must not leave the last report in force."""
+        """Returns the result of a recent inspection, or a finding that says why there is none.
+
+        A blocked call reuses the last inspection until it is too old, or the leader changes. An inspection
+        may hang, for example on a dead disk. The report then says so, and does not repeat the last result.
+        """
         machines = self._parts.network.gossip.lan.member_count()
         interval_s = max(INSPECTION_S, machines / MACHINES_PER_S_MAX)
-        is_same = request.min_query_index and self._inspected == self._parts.routes.leader()
-        self._health.fresh_s = interval_s if is_same else 0.0
+        may_reuse = (
+            request.min_query_index and self._inspected_leader == self._parts.routes.leader()
+        )
+        self._health.fresh_s = interval_s if may_reuse else 0.0
         try:
             async with asyncio.timeout(SERVER_S + 1):
                 return await self._health
@@ -164,33 +171,35 @@ class OwnSite:
         return replace(self._summary, serving=None)
 
     async def _summarise(self) -> None:
+        """Makes a new summary of the services if their data have changed, and accounts for its cost."""
         context = self._context
-        store = context.store
-        ranking = store.metadata.get(RANKING).value or []
-        versions = (
+        ranking = context.store.metadata.get(RANKING).value or []
+        versions = self._versions(), {neighbor.datacenter for neighbor in ranking}
+        if versions == self._summarised:
+            return
+        started = self._clock()
+        facts = DatacenterFacts(context.datacenter, ranking=ranking, roles=context.membership.roles)
+        facts.nearest = sorted({*self._parts.network.router.datacenters()} - {facts.name})
+        await self._fill(facts)
+        allows = context.config.acl.allows_calls_by_default
+        self._summary = await compute(lambda: summarise_services(facts, default_allows=allows))
+        self._summarised = versions
+        spent_s = self._clock() - started
+        self._budget.overdraw(self._clock(), round(spent_s * 1000))
+        pause_s = spent_s / CPU_SHARE_MAX
+        self._services.fresh_s = pause_s if pause_s > LOOK_S else 0.0
+
+    def _versions(self) -> object:
+        """Returns a value that changes with the catalogs, entries, intentions, queries and roles."""
+        store = self._context.store
+        return (
             id(store.tables),  # A restore replaces them.
             [run_to_completion(row.service_dump(readable=False)).index for row in self._catalogs()],
             store.config_entries.all(PROXY_DEFAULTS).index,  # All kinds share one index.
             store.intentions.version().index,
             store.queries.all().index,
-            {neighbor.datacenter for neighbor in ranking},
-            context.membership.roles,
+            self._context.membership.roles,
         )
-        if versions != self._summarised:
-            started = self._clock()
-            facts = DatacenterFacts(
-                context.datacenter, ranking=ranking, roles=context.membership.roles
-            )
-            facts.nearest = sorted({*self._parts.network.router.datacenters()} - {facts.name})
-            await self._fill(facts)
-            allows = context.config.acl.allows_calls_by_default
-            self._summary = await compute(lambda: summarise_services(facts, default_allows=allows))
-            self._summarised = versions
-            spent_s = self._clock() - started
-            self._budget.overdraw(self._clock(), round(spent_s * 1000))
-            self._services.fresh_s = (
-                spent_s / CPU_SHARE_MAX if spent_s > LOOK_S * CPU_SHARE_MAX else 0.0
-            )
 
     def _catalogs(self) -> list[CatalogQueries]:
         """Returns our own catalog, and those that were imported from peers."""
@@ -211,7 +220,7 @@ class OwnSite:
     async def _inspect(self) -> tuple[FindingRow, ...]:
         """Returns the findings of all servers, the most urgent first."""
         parts = self._parts
-        self._inspected = parts.routes.leader()
+        self._inspected_leader = parts.routes.leader()
         calls = map(self._of_server, self._other_servers())
         own, others = await gather_in_order(
             self._of_this_server(), run_concurrently("servers", calls)

@@ -61,7 +61,7 @@ class RouteProbes:
         return found is not None and not any(finding.severity.is_fault for finding in found)
 
     def forget(self, names: Collection[str]) -> None:
-        """Call it for the sites whose symptoms have changed, so that they do not keep an old cause."""
+        """Drops the findings of these sites. Call it when their symptoms change, or an old cause stays."""
         for name in self._probed_at.keys() & names:
             del self._probed_at[name]
             self._findings.pop(name, None)

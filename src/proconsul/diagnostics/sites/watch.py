@@ -2,6 +2,9 @@
 
 It follows the sites only while requests or the history ask for that. A site whose link has failed is not
 called, and its last report is not used.
+
+It does not use `SiteClient`. These calls go from server to server without a token, and must choose their
+connection. A failure is no finding yet, because the collector first probes the route.
 """
 
 from __future__ import annotations
@@ -26,13 +29,15 @@ from proconsul.util.errors import ProconsulError, RemoteError
 FOLLOW_S = 600.0
 """How long a site is followed after the last request. It is twice the longest sensible scrape interval."""
 SERVICES_S = 3.0
+"""The time for a report with `only_services`."""
 REPORT_S = 8.0
 """The time for a first report, which includes a roll call."""
 PAUSE_S = 2.0
 """The least time between two reports of one site."""
 RETRY_S_MAX = 60.0
-"""It also limits how long a site counts as outdated after its upgrade."""
+"""The longest pause after failures. So an upgraded site counts as outdated for at most this long."""
 REVIEW_S = 15.0
+"""How often the tasks of sites that nobody wants any more are stopped."""
 
 
 class NoReport(NamedTuple):
@@ -58,7 +63,7 @@ class SiteWatch:
     async def read_once(
         self, names: Collection[str], in_full: Collection[str]
     ) -> dict[str, SiteReport | NoReport]:
-        """Asks the sites concurrently. Those that are not `in_full` report only their services."""
+        """Queries the sites concurrently. Those that are not `in_full` report only services and upkeep."""
         calls = (
             self._read(name, SiteReportRequest(only_services=name not in in_full)) for name in names
         )
@@ -82,12 +87,12 @@ class SiteWatch:
         """Keeps one task for each wanted site until it is cancelled."""
         tasks: dict[str, asyncio.Task[None]] = {}
         self._latest.clear()
-        started_s = self._started_s()
+        offset_s = self._clock_offset_s()
         async with TaskScope("sites") as scope:
             while True:
                 # The waiting calls carry our time, so they are repeated after a step of our clock.
-                if has_stepped := abs(self._started_s() - started_s) > CLOCK_STEP_S_MAX:
-                    started_s = self._started_s()
+                if has_stepped := abs(self._clock_offset_s() - offset_s) > CLOCK_STEP_S_MAX:
+                    offset_s = self._clock_offset_s()
                 since = self._clock() - FOLLOW_S
                 self._wanted_at = {name: at for name, at in self._wanted_at.items() if at > since}
                 for name, task in list(tasks.items()):
@@ -104,7 +109,8 @@ class SiteWatch:
         try:
             while True:
                 result = await self._read(name, self._following(name, index))
-                if index and isinstance(result, NoReport):  # Only that connection may have ended.
+                if index and isinstance(result, NoReport):
+                    # Perhaps only the connection has ended, so try again without blocking.
                     result = await self._read(name, self._following(name, 0))
                 self._latest[name] = result
                 self._arrived.fire()
@@ -125,7 +131,7 @@ class SiteWatch:
         follower = context.datacenter, context.config.identity.node_name
         return SiteReportRequest(index, follower=follower, unix_s=context.unix_ns() / 1e9)
 
-    def _started_s(self) -> float:
+    def _clock_offset_s(self) -> float:
         """Returns the Unix time at which the monotonic clock was 0. It changes if our clock is set."""
         return self._parts.context.unix_ns() / 1e9 - self._clock()
 
@@ -133,10 +139,11 @@ class SiteWatch:
         """Waits until the next attempt is due, or until the site has been away and has returned."""
         due_at = self._clock() + pause_s
         was_silent = False
-        while (is_silent := name in self._parts.recorder.silent()) or (
-            not was_silent and self._clock() < due_at
-        ):
-            was_silent |= is_silent
+        while True:
+            if name in self._parts.recorder.silent():
+                was_silent = True
+            elif was_silent or self._clock() >= due_at:
+                return
             await asyncio.sleep(PAUSE_S)
 
     async def _read(self, name: str, request: SiteReportRequest) -> SiteReport | NoReport:
@@ -148,7 +155,7 @@ class SiteWatch:
                 return await self._own.report(request)
             if name in parts.recorder.silent():
                 return NoReport()
-            if parts.routes.runs_consul(name):  # It would log an error for each call.
+            if parts.routes.runs_consul(name):  # Consul would log an error for each call.
                 return NoReport(runs_consul=True)
             was_branch = parts.context.membership.roles.is_branch(name)
             async with asyncio.timeout(timeout_s):
@@ -160,18 +167,17 @@ class SiteWatch:
         except (DomainError, RemoteError) as error:
             return NoReport(str(error))
         except (ProconsulError, TimeoutError) as error:
-            is_own = name == parts.context.datacenter  # It is never silent.
+            is_own = name == parts.context.datacenter  # Our own site never counts as silent.
             return NoReport(str(error) or "timeout") if is_own else NoReport()
         return result
 
     async def _call(
         self, name: str, request: SiteReportRequest, deadline: float
     ) -> SiteReport | NoReport:
-        """Prefers the server whose connection is pinged, since another connection would cost traffic."""
+        """Tries several servers, unless the call blocks. Raises the last `ProconsulError`."""
         routes = self._parts.routes
-        servers = sorted(routes.servers(name), key=self._parts.network.pings.silence_s)
         failure: ProconsulError | None = None
-        for to in servers[:CROSS_DC_SERVERS_MAX]:
+        for to in self._parts.servers_of(name)[:CROSS_DC_SERVERS_MAX]:
             try:
                 body = await routes.send(
                     to, methods.STATUS_FINDINGS.name, encode(request), deadline

@@ -11,6 +11,7 @@ The catalog relates causes. These rules relate faults, such as `gateway/dc2`, an
     dc2 and dc3 blame each other, and a member of dc3 fails     that member
     dc2 and dc3 blame each other, and no member fails           the link between them
 
+A cut is a finding that calls from one datacenter to another fail. A member is a server or a gateway.
 Only the source of a link can measure it. The rules about cuts therefore apply only to reports that combine
 the probes of several datacenters, and set `Finding.cut`.
 """
@@ -29,6 +30,7 @@ VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
 SOME_CLOCK = f"{Component.CLOCK}/"
 """The fault of two clocks that differ, if it is not known which datacenter has the wrong one."""
+_DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
 
 
 class Viewpoint(NamedTuple):
@@ -102,9 +104,10 @@ class Faults:
     ) -> Iterator[tuple[str, Finding]]:
         """A timeout names no component, so any more precise fault of that datacenter explains it."""
         timeout = f"{Component.DATACENTER}/{name}"
-        keys = self._by_fault.get(f"{Component.GOSSIP_KEY}/", [None])[0]
-        if cut := self._cuts.get((home, name)) or keys:
-            yield from ((timeout, cut), (f"{VIEW}/{name}", cut))
+        wrong_key = next(iter(self._by_fault.get(f"{Component.GOSSIP_KEY}/", ())), None)
+        if cut := self._cuts.get((home, name)) or wrong_key:
+            yield timeout, cut
+            yield f"{VIEW}/{name}", cut
         for part in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE):
             if known := self._by_fault.get(f"{part}/{name}"):
                 yield timeout, known[0]
@@ -115,22 +118,16 @@ class Faults:
         links: dict[str, Finding] = {}
         for (source, target), cut in self._cuts.items():
             back = self._cuts.get((target, source))
-            if (
-                back is None
-                or source == target
-                or (place_of(cut), place_of(back)) != (target, source)
-            ):
+            if back is None or source == target:
                 continue
-            if _members(self._by_fault[cut.fault]):
+            is_mutual = place_of(cut) == target and place_of(back) == source
+            if not is_mutual or _members(self._by_fault[cut.fault]):
                 continue
             if _members(self._by_fault[back.fault]):
                 yield cut.fault, back
             else:
                 fault = link_fault(source, target)
                 yield cut.fault, links.setdefault(fault, replace(cut, fault=fault))
-
-
-_DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
 
 
 def _members(findings: Sequence[Finding]) -> list[Finding]:

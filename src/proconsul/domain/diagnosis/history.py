@@ -64,11 +64,12 @@ class Episode(GoStruct, frozen=True):
 
     @property
     def pool(self) -> str:
-        """The group in which it competes for capacity."""
+        """The group of episodes with which it shares the limit `EPISODES_MAX`."""
         return "account" if self.is_account else self.kind
 
     @property
     def subject(self) -> tuple[str, str]:
+        """The service, peer or site that it concerns, or else its cause."""
         return self.kind, self.name or self.cause
 
 
@@ -198,6 +199,7 @@ def join_episodes(episodes: Iterable[Episode]) -> tuple[Episode, ...]:
 
 
 def _spanning(earlier: Episode, later: Episode) -> Episode:
+    """Returns one episode that covers both. If they end at the same time, an observed end is preferred."""
     last = max(earlier, later, key=lambda row: (row.until_s, not row.is_open))
     return replace(
         earlier,
@@ -246,18 +248,20 @@ def _summarised(pool: Sequence[Episode]) -> list[Episode]:
     subjects: dict[tuple[str, str], deque[Episode]] = {}
     for episode in pool:
         subjects.setdefault(episode.subject, deque()).append(episode)
-    largest = sorted((-len(rows), order, rows) for order, rows in enumerate(subjects.values()))
+    # A sorted list is a heap. Its first item is the subject with the most episodes.
+    heap = sorted((-len(rows), order, rows) for order, rows in enumerate(subjects.values()))
     for _ in range(len(pool) - max(EPISODES_MAX, len(subjects))):
-        _, order, rows = largest[0]
+        _, order, rows = heap[0]
         first = rows.popleft()
         worst = min(first, rows[0], key=lambda row: row.severity.rank)
         summary = replace(worst, began_s=first.began_s, is_summary=True)
         rows[0] = _spanning(_spanning(summary, first), rows[0])
-        heapq.heapreplace(largest, (-len(rows), order, rows))
+        heapq.heapreplace(heap, (-len(rows), order, rows))
     return [row for rows in subjects.values() for row in rows]
 
 
 def _without(observed: tuple[Period, ...], unknown: Sequence[Period]) -> tuple[Period, ...]:
+    """Returns the observed periods minus the unknown ones."""
     if not (observed and unknown):
         return observed
     whole = observed[0][0], observed[-1][1]

@@ -22,7 +22,7 @@ class RankedFinding(NamedTuple):
 
 
 class _Origins:
-    """The findings of one cause by datacenter, so that a wide outage does not compare all pairs."""
+    """The findings of one cause by datacenter. Without this index, a wide outage would compare all pairs."""
 
     def __init__(self) -> None:
         self._findings: list[Finding] = []
@@ -72,8 +72,8 @@ def ranked_by_site(found: Mapping[str, Sequence[Finding]]) -> dict[str, list[Ran
     """Ranks the findings of each site, so that one fault is one root cause in all these lists together.
 
     If the hub's gateway is dead, the probe of each shop finds that. It becomes a root cause in the hub's
-    list, and a consequence in those of the shops. Alerts select root causes by their severity, so each gets
-    that of its worst consequence. Only a note stays one, because it was declared to be normal.
+    list, and a consequence in those of the shops. Alerts select root causes by their severity, so a root
+    cause gets the severity of its worst consequence. A note keeps its own, since it was declared normal.
     """
     at_place: dict[str, dict[object, Finding]] = {name: {} for name in found}
     origins: dict[Finding, Finding] = {}
@@ -93,13 +93,14 @@ def ranked_by_site(found: Mapping[str, Sequence[Finding]]) -> dict[str, list[Ran
 
 
 def _with_urgent_roots(rows: Sequence[RankedFinding]) -> list[Finding]:
+    """Returns the findings of ranked rows, each root cause with the severity of its worst consequence."""
     findings = [row.finding for row in rows]
-    first = 0
+    root_at = 0
     for position, (finding, root) in enumerate(rows):
         if root is None:
-            first = position
-        elif finding.severity.rank < findings[first].severity.rank < Severity.NOTE.rank:
-            findings[first] = replace(root, severity=finding.severity)
+            root_at = position
+        elif finding.severity.rank < findings[root_at].severity.rank < Severity.NOTE.rank:
+            findings[root_at] = replace(root, severity=finding.severity)
     return findings
 
 
@@ -113,7 +114,7 @@ def _group_by_catalog(
     """
     own = [finding for finding in findings if not finding.seen_from]
     present = {finding.cause for finding in own}
-    # Absent ancestors must not count, or they would decide which of two twins is the root.
+    # Absent ancestors must not count, or they would decide which symptom of one fault is the root.
     ancestry = {cause: ancestors(cause) & present for cause in present}
     # A cause has more ancestors than any of its ancestors, so this order is topological.
     own.sort(key=lambda row: (len(ancestry[row.cause]), row.severity.rank))
@@ -128,8 +129,8 @@ def _group_by_catalog(
         candidates = (row for cause in causes for row in by_cause[cause].near(finding))
         origins = (row for row in candidates if _explains(row, finding))
         symptoms = by_fault.setdefault(finding.fault, []) if finding.fault else []
-        twins = (row for row in symptoms if _may_be_equal(row.node, finding.node))
-        parents = (row for row in chain(origins, twins) if viewpoint.allows(row, finding))
+        same_fault = (row for row in symptoms if _may_be_equal(row.node, finding.node))
+        parents = (row for row in chain(origins, same_fault) if viewpoint.allows(row, finding))
         root = next((roots[parent] for parent in parents), finding)
         roots[finding] = finding if _hides_lockout(root, finding) else root
         by_cause.setdefault(finding.cause, _Origins()).add(finding)
@@ -188,7 +189,18 @@ def ancestors(cause: Cause) -> set[Cause]:
 
 
 def _explains(origin: Finding, effect: Finding) -> bool:
-    """Returns True if `origin`, whose cause is an ancestor of the effect's, is at a place that matters."""
+    """Returns True if `origin`, whose cause is an ancestor of the effect's, is at a place that matters.
+
+    The first row that applies decides:
+
+        the origin                                              it explains the effect
+        is not critical, and only an indirect ancestor          never
+        concerns another peer                                   never
+        is milder than declared, since calls get around it      on the same machine
+        precedes a cause that is declared with `same_node`      on the same machine
+        is in a datacenter on which the effect depends          always
+        is any other                                            unless datacenter, node or service differ
+    """
     if origin.severity is not Severity.CRITICAL and origin.cause not in effect.cause.follows_from:
         return False  # One dead server explains a lost quorum, but not the consequences of that.
     if origin.peer and origin.peer != effect.peer:

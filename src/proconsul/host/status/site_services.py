@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding
-from proconsul.domain.diagnosis.causes import health, services, storage
+from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.findings import Component
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.remedies import look_from_here
 from proconsul.host.status.observations import MachineObservations, Unobserved
@@ -15,6 +16,9 @@ from proconsul.host.status.rows import StatusRow
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.quoting import quoted_name
+
+_WITH_OWN_ROWS = Component.CERTIFICATE, Component.SNAPSHOTS
+"""`status` has other rows for these parts of its own machine."""
 
 
 def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
@@ -48,7 +52,7 @@ def upkeep_rows(observed: MachineObservations) -> Iterator[StatusRow]:
     findings = [
         finding
         for finding in map(received_finding, observed.sites.about_upkeep())
-        if finding.cause is storage.DISK_LOW
+        if finding.cause.component not in _WITH_OWN_ROWS
         or finding.datacenter != machine.datacenter
         or finding.node not in ("", machine.node)
     ]

@@ -1,6 +1,7 @@
 """`Status.History`: the servers of a datacenter copy each other's histories, and sites send their accounts.
 
-So the history outlives the server that recorded it, and a site that was cut off fills its gap at the hub.
+The copies let the history outlive the server that recorded it. An account is a site's own history of a time
+in which the hub did not observe it, for example because its link was cut. The hub fills its gap with that.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ SITES_PER_RESPONSE = 10
 COPY_TIMEOUT_S = 3.0
 ACCOUNT_TIMEOUT_S = 15.0
 REFUSED_RETRY_S = 600.0
+CLOCK_BEHIND_S_MAX = 3600
+"""An account is requested from this long before the gap, because the site's clock may be behind ours."""
 SKEW_S_MAX = 3
 """A smaller difference between two clocks may be the delay of the response."""
 
@@ -41,7 +44,7 @@ class HistoryCopies:
         self._context = parts.context
         self._store = store
         self._clock = asyncio.get_running_loop().time
-        self._epoch = secrets.randbits(48) | 1 << 48
+        self._epoch = secrets.randbits(48) | 1 << 48  # It is never 0, which a first request has.
         self._positions: dict[str, h.HistoryCopyRequest] = {}
         self._refused_until: dict[str, float] = {}
         self.refresh = SingleFlight.of_task("history-copies", self._copy, parts.context.spawn, 0.0)
@@ -63,13 +66,14 @@ class HistoryCopies:
         known = request.version if request.epoch == self._epoch else 0
         changed = sorted((at, name) for name, at in store.versions.items() if at > known)
         batch = changed[:SITES_PER_RESPONSE]
+        has_more = len(changed) > len(batch)
         return h.HistoryCopy(
             epoch=self._epoch,
             version=batch[-1][0] if batch else known,
-            has_more=batch != changed,
+            has_more=has_more,
             sites=tuple(store.settled[name] for _, name in batch),
-            # A current part claims that the site was observed, so it must not overtake the findings.
-            current=tuple(self.recorded.values()) if batch == changed else (),
+            # These come last. Without its findings, an observed period would look healthy.
+            current=() if has_more else tuple(self.recorded.values()),
         )
 
     def _account(self, since_s: int) -> h.SiteHistory:
@@ -83,13 +87,11 @@ class HistoryCopies:
 
     async def fetch_account(self, name: str, gap: h.Period) -> bool:
         """Adds a site's own account of the gap. Returns False if another attempt may succeed."""
-        parts = self._parts
-        servers = sorted(parts.routes.servers(name), key=parts.network.pings.silence_s)
+        servers = self._parts.servers_of(name)
         if not servers:
             return False
         was_branch = self._context.membership.roles.is_branch(name)
-        # Its clock may be behind ours.
-        request = h.HistoryCopyRequest(account_since_s=max(0, gap[0] - 3600))
+        request = h.HistoryCopyRequest(account_since_s=max(0, gap[0] - CLOCK_BEHIND_S_MAX))
         try:
             response = await self._call(servers[0], request, ACCOUNT_TIMEOUT_S)
         except (UnknownMethodError, PermissionDeniedError):
@@ -98,7 +100,7 @@ class HistoryCopies:
             log.debug("failed to fetch a site's history: site=%s error=%s", name, error)
             return False
         if self._context.membership.roles.is_branch(name) != was_branch:
-            return False  # The response was not checked.
+            return False  # Its role has changed, so the response may have missed the checks for a branch.
         ahead_s = response.now_s - self.now_s()
         ahead_s = ahead_s if abs(ahead_s) > SKEW_S_MAX else 0
         for account in response.sites[:1]:

@@ -1,13 +1,14 @@
 """The loops of the history. A leader records its own site, and the primary's leader records all sites.
 
-A server without a leader records only that, because it cannot tell its own isolation from other faults.
+A server that knows no leader records only the finding `no-leader`, because it cannot tell its own isolation
+from other faults.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -18,7 +19,8 @@ from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.diagnosis.findings import Finding, Severity
+from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
 
@@ -68,6 +70,7 @@ class HistoryKeeper:
                     raise
 
     async def _look(self) -> dict[str, Look]:
+        """Returns the present state of each site that this server records. A follower records none."""
         context = self._context
         here = context.datacenter
         if self._parts.routes.leader() is None:
@@ -83,23 +86,25 @@ class HistoryKeeper:
         )
         if not context.is_leader:  # It may have been isolated, and have found all sites silent.
             return {}
-        looks = {}
-        for name, (findings, report) in sites.items():
-            episodes = episodes_of(findings)
-            if report is None:
-                looks[name] = Look(episodes)
-                continue
-            if report.leader:
-                episodes.append(_event(h.LEADER, f"{report.leader} is the leader", report.leader))
-            heard_s = int(self._parts.recorder.last_seen.get(name, 0))
-            if name == here:
-                episodes += self._own_events()
-                heard_s = self.copies.now_s()
-            looks[name] = Look(episodes, heard_s, report.default_allow)
-        return looks
+        return {name: self._look_at(name, *site) for name, site in sites.items()}
+
+    def _look_at(self, name: str, findings: Iterable[Finding], report: SiteReport | None) -> Look:
+        episodes = episodes_of(findings)
+        if report is None:
+            return Look(episodes)
+        if report.leader:
+            episodes.append(_event(h.LEADER, f"{report.leader} is the leader", report.leader))
+        heard_s = int(self._parts.recorder.last_seen.get(name, 0))
+        if name == self._context.datacenter:
+            episodes += self._own_events()
+            heard_s = self.copies.now_s()
+        return Look(episodes, heard_s, report.default_allow)
 
     def _own_events(self) -> Iterator[h.Episode]:
-        """Yields the silent neighbours, for which the primary has findings, and the bundles of peers."""
+        """Yields an event for each silent neighbour, and for the trust bundle of each peer.
+
+        The primary needs no events for silent sites, because it records their findings.
+        """
         context = self._context
         if not context.config.identity.is_primary:
             silent = self._parts.recorder.silent() - context.membership.roles.often_offline
@@ -136,9 +141,7 @@ class HistoryKeeper:
         while True:
             await asyncio.sleep(COPY_S)
             await self.copies.refresh
-            listed = {row.datacenter for row in self._context.membership.current.members()}
-            members = {self._context.datacenter, *listed, *self._parts.recorder.datacenters()}
-            await self.store.forget_former_sites(members)
+            await self.store.forget_former_sites(self._parts.known_sites())
 
 
 def _event(code: str, reason: str, node: str = "") -> h.Episode:

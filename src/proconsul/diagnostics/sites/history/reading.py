@@ -5,7 +5,7 @@ Permissions are evaluated at the time of reading. Nothing is cached for a token.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -25,11 +25,11 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
 FRESH_S = 45
-"""A history that was extended so recently describes the present. An idle site is heard every 20 s."""
+"""A history describes the present if it was extended within this time. An idle site is heard every 20 s."""
 FUTURE_S = 60
-"""Later times were recorded by a wrong clock, and are not shown."""
+"""Times that are further in the future were recorded by a wrong clock, and are not shown."""
 JOIN_S = 60
-"""A new site may need so long for its first connection."""
+"""How long a new site may need for its first connection."""
 _UNCONNECTED = *routes.SILENCES, routes.SITE_SILENT.code
 
 
@@ -48,11 +48,7 @@ async def read_history(
     if request.site and request.site not in names:
         raise NoPathToDatacenterError
     now_s = keeper.copies.now_s()
-    until_s = min(now_s, parse_moment(request.until, now_s) or now_s)
-    firsts = [episode for row in store.settled.values() for episode in row.episodes[:1]]
-    firsts += _promotions(parts, context.datacenter)
-    earliest_s = min((episode.began_s for episode in firsts), default=now_s)
-    period = min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
+    period = _requested_period(parts, store.settled.values(), request, now_s)
     sites = []
     for name in [request.site] if request.site else sorted(names):
         history = without_joining(store.read(name))
@@ -66,6 +62,17 @@ async def read_history(
     primary = context.config.identity.primary_datacenter
     since, until = map(_time, period)
     return h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
+
+
+def _requested_period(
+    parts: SiteParts, histories: Iterable[h.SiteHistory], request: h.HistoryRequest, now_s: int
+) -> h.Period:
+    """Returns the period of the report. By default, it lasts from the earliest episode until now."""
+    until_s = min(now_s, parse_moment(request.until, now_s) or now_s)
+    firsts = [episode for history in histories for episode in history.episodes[:1]]
+    firsts += _promotions(parts, parts.context.datacenter)
+    earliest_s = min((episode.began_s for episode in firsts), default=now_s)
+    return min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
 
 
 def without_joining(history: h.SiteHistory) -> h.SiteHistory:
@@ -115,7 +122,7 @@ def _joined(history: h.SiteHistory) -> Iterator[h.Episode]:
 
 
 def _promotions(parts: SiteParts, site: str) -> Iterator[h.Episode]:
-    """They come from the replicated state, so every datacenter has them."""
+    """Yields the promotions to show at a site. They are in the replicated state, so all sites have them."""
     context = parts.context
     for row in context.membership.roles.history:
         if site in (row.primary, context.datacenter):
@@ -148,7 +155,7 @@ def _may_read(authorizer: Authorizer, of_site: Authorizer | None, episode: h.Epi
 
 
 def _may_list_services(episode: h.Episode) -> bool:
-    """The episode of a service names only that service, for which `_may_read` decides."""
+    """Returns True if the reason may name other services than the subject, which `_may_read` checks."""
     if episode.kind == "service" or episode.cause in h.EVENTS:
         return False
     return cause_in_site(episode.cause, episode.kind).may_name_services
@@ -175,7 +182,8 @@ def visible(
     for row in episodes:
         is_readable = may_read(row)
         is_named = is_readable and row.kind == "service" and go_lower(row.name) == go_lower(service)
-        if service and not (is_named or (not row.kind and row.severity.is_fault)):
+        is_fault_of_site = not row.kind and row.severity.is_fault
+        if service and not (is_named or is_fault_of_site):
             continue
         if is_readable:
             shown.append(row)
@@ -192,9 +200,14 @@ def entries_of(
     recorded_s: int,
     now_s: int,
 ) -> h.SiteEntries:
-    """Returns the entries that overlap the period. `recorded_s` is 0 unless the site is being recorded."""
+    """Returns the entries that overlap the period, and the times in it that are unknown.
+
+    `recorded_s` is the time up to which the site is being recorded, or 0 if nobody records it. What held at
+    that time counts as holding until now. The episode of a server without a leader is shown only for times
+    that no leader has observed, because that server may merely have been isolated.
+    """
     known = h.known_periods(history)
-    if any(until_s == recorded_s for _, until_s in known):  # Its report counts while it responds.
+    if any(until_s == recorded_s for _, until_s in known):
         known = sorted([*known, (recorded_s, now_s)])
     unobserved = h.gaps(known, 0, now_s + FUTURE_S)
     parts = (
@@ -208,20 +221,26 @@ def entries_of(
         is_ongoing = row.is_open and 0 < recorded_s <= row.until_s
         until_s = max(now_s, row.began_s) if is_ongoing else row.until_s
         if row.began_s <= period[1] and until_s >= period[0]:
-            subject = row.cause, row.severity, row.node, row.kind, row.name, row.reason
-            end = "ongoing" if is_ongoing else "unknown" if row.is_open else "ended"
-            entries.append(
-                h.HistoryEntry(
-                    *subject,
-                    _time(row.began_s),
-                    _time(until_s),
-                    end,
-                    row.is_account,
-                    row.is_summary,
-                )
-            )
+            entries.append(_entry(row, until_s, is_ongoing=is_ongoing))
     unknown = (h.UnknownPeriod(*map(_time, gap)) for gap in h.gaps(known, *period))
     return h.SiteEntries(history.name, tuple(unknown), tuple(entries))
+
+
+def _entry(episode: h.Episode, until_s: int, *, is_ongoing: bool) -> h.HistoryEntry:
+    end = "unknown" if episode.is_open else "ended"
+    return h.HistoryEntry(
+        cause=episode.cause,
+        severity=episode.severity,
+        node=episode.node,
+        kind=episode.kind,
+        name=episode.name,
+        reason=episode.reason,
+        began=_time(episode.began_s),
+        until=_time(until_s),
+        end="ongoing" if is_ongoing else end,
+        is_account=episode.is_account,
+        is_summary=episode.is_summary,
+    )
 
 
 def _time(unix_s: int) -> str:

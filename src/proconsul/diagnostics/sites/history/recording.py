@@ -1,4 +1,7 @@
-"""Turns repeated looks at the findings of sites into episodes. It decides no finding, and does no I/O."""
+"""Turns repeated looks at the findings of sites into episodes. It decides no finding, and does no I/O.
+
+A look is one sample of the findings. An episode is a finding with the time during which all samples had it.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from proconsul.util.printable import printable
 PAUSE_S_MAX = 30
 """After a longer pause between two looks, the time between them is unknown."""
 CLOCK_STEP_S_MAX = 5
+"""If the wall clock and the monotonic clock drift apart by more, the wall clock counts as having been set."""
 
 
 class Look(NamedTuple):
@@ -60,6 +64,11 @@ class Recording:
         return began
 
     def _advance(self, before: SiteHistory, look: Look, now_s: int) -> SiteHistory:
+        """Returns the site's current part after a look, and adds the episodes that have ended to the store.
+
+        A finding in both looks gets a longer episode. A new one begins an episode, and a missing one ends
+        it. If the site has stopped reporting, its episodes stay open instead, because nobody saw them end.
+        """
         at_s = now_s
         observed: tuple[Period, ...] = ()
         if look.heard_s is not None:

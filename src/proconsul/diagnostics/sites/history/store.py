@@ -1,8 +1,14 @@
 """One server's histories, in memory and in its data directory. They are not in Raft.
 
-Each site has a settled part, whose file is written when a finding begins or ends, and a current part, which
-only grows longer. The current parts of all sites are the mark. It is written every five minutes after a
-change, and less often the longer nothing happens, so that an idle server spares its disk (ADR 95).
+Observed periods grow every few seconds, and writing them that often would wear out the disk (ADR 95). So the
+history of each site has two parts:
+
+    part       content                                written
+    settled    all that was known at the last change  to the site's file, when a finding begins or ends
+    current    the periods that are still growing     for all sites together to one file, called the mark
+
+The mark is written five minutes after a change, and less often the longer nothing happens. After a crash, the
+time since the last mark is unknown.
 """
 
 from __future__ import annotations
@@ -113,10 +119,11 @@ def _path(name: str) -> str:
 
 
 def _beginnings(history: SiteHistory) -> object:
+    """Returns a value that stays equal while the periods and episodes only grow longer."""
     episodes = {(row.key, row.began_s, row.is_open) for row in history.episodes}
     return [began_s for began_s, _ in history.observed], episodes
 
 
 def _without_reasons(history: SiteHistory) -> SiteHistory:
-    """The site's file has them."""
+    """Keeps the mark small. The site's own file has the reasons."""
     return replace(history, episodes=tuple(replace(row, reason="") for row in history.episodes))
