@@ -44,7 +44,7 @@ SERVERS_MAX = 8
 SERVERS_OF_MOVED_CLIENT = 3
 FENCED_POLL_S = 10.0
 LEFT_S = 120.0
-"""A waiting copy lets the original stay away for this long, because a client also leaves for a reboot."""
+"""The original must stay away this long before a copy takes over, since it also leaves for a reboot."""
 
 
 class FencedError(ProconsulError):

@@ -58,7 +58,7 @@ class SelfChecker:
         self._scope = scope
         self._shared = SingleFlight.of_task("self-check", self._check, scope.spawn, PAUSE_S)
         self._waiting = 0
-        self.config_fault: Callable[[], str] = str
+        self.config_fault: Callable[[], str] = lambda: ""
         """Returns why the agent runs with the copy of the operator's files, or ""."""
 
     def handle_query(self, query: QueryEvent) -> None:

@@ -60,8 +60,9 @@ class ConfigFallback:
     def repeated_error(self) -> str | None:
         """Returns the last error if these files have used up their attempts."""
         failed = self._record.failed if self._record else None
-        is_spent = failed and failed.digest == self._digest() and failed.count >= FAILED_STARTS
-        return failed.error if failed and is_spent else None
+        if failed and failed.digest == self._digest() and failed.count >= FAILED_STARTS:
+            return failed.error
+        return None
 
     def load_copy(self) -> Loaded | None:
         """Returns the configuration with the copy, or None if this agent has none that could help.
@@ -145,7 +146,7 @@ class ConfigFallback:
         return sorted({name for copy in copies for name, _ in copy.items() ^ self._files.items()})
 
     def _are_present(self, files: FileTexts) -> bool:
-        """An edit since `read_files` may or may not have been loaded, so neither content is proven."""
+        """Returns False after an edit since `read_files`. It is then unknown which content was loaded."""
         return self._directory.own_files() == files
 
     def _digest(self) -> str:
@@ -161,5 +162,5 @@ class ConfigFallback:
 
 
 def _without_secrets(error: str) -> str:
-    """A parser may quote what it has found, and the text goes to other machines."""
+    """Hides possible secrets, since a parser may quote its input, and other machines get the error."""
     return _KEY_LIKE.sub(HIDDEN, redact_uuids(redact_credentials(error)))

@@ -17,8 +17,8 @@ The first three rows leave more than the four years for which a site may be off.
 it moves a rotation by at most the half year between two rows. An expired root cannot cross-sign its
 successor, and more likely means a wrong clock. A leader that has just seen it expire still replaces it.
 
-The successor is not due by the clock that has made it, nor by an earlier one. A clock that jumps back and
-forth therefore causes at most one rotation.
+A new root has its whole lifetime left at the time of its creation, and more at any earlier time. A clock that
+jumps back and forth therefore causes at most one rotation.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class RootLife(NamedTuple):
         return min(PROBATION_S, PROBATION_SHARE * self.lifetime_s)
 
     def needs_warning(self, now_s: float) -> bool:
-        """Returns True in the last year. A root that renews itself never gets there, however short it is."""
+        """Returns True in the last year. A short-lived root is renewed before it gets the warning."""
         return self.ends_s - now_s < min(WARN_BEFORE_S, WARN_SHARE * self.lifetime_s)
 
 
@@ -126,7 +126,9 @@ def is_due(root: RootLife, clock: LeaderClock, evidence: DateEvidence) -> bool:
     if clock.led_s < root.probation_s:
         return False
     is_confirmed = evidence is DateEvidence.MEMBER_AGREES
-    if not is_confirmed and clock.now_s - root.ends_s >= min(clock.led_s, DAY_S):
+    # A leader that has seen the root expire within the last day still replaces it.
+    expired_for_s = clock.now_s - root.ends_s
+    if not is_confirmed and expired_for_s >= min(clock.led_s, DAY_S):
         return False
     left_s = root.ends_s - clock.without_jumps(root.probation_s if is_confirmed else JUMP_MEMORY_S)
     staggered_s = DUE_SHARE * root.lifetime_s - root.stagger_s

@@ -108,7 +108,7 @@ class _Endpoints:
     async def roots(self, _request: Empty, _call: Call) -> str:
         """Returns this server's own trust bundle, which it has even before its datacenter has a leader.
 
-        It adds the roots that these have renewed, for the machines whose invitations pin only those.
+        It adds the predecessors of renewed roots, because an invitation may pin only a predecessor.
         """
         if not (self._tls and self._context.config.agent_ca.enabled):
             return ""

@@ -36,7 +36,11 @@ def upstream_finding(
     upstream: DeclaredUpstream,
     route: ObservedUpstream,
 ) -> Finding | None:
-    """Returns why no call can work, or None if some can."""
+    """Returns why no call can work, or None if some can.
+
+    An intention that denies the calls is certain to stop them only for TCP. With HTTP, it may allow some
+    requests, and a peer applies its own intentions.
+    """
     here = observed.machine.datacenter
     usable = list(filter(takes_calls, route.targets))
     may_pass = route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable)

@@ -1,7 +1,7 @@
 """Tells a restarted process when its predecessor last ran, without wearing out the disk.
 
-The time is that of an empty file, which is in memory wherever it can be. It is not meant to outlast a reboot.
-All functions block.
+This heartbeat is the modification time of an empty file, which is in memory if possible. It need not outlast
+a reboot. All functions block.
 """
 
 from __future__ import annotations

@@ -106,8 +106,9 @@ class Fsm:
                 if (parts := self._chunker.add_part(body, request, term)) is None:
                     return None
                 request = [decode_command(number, part) for part in parts]
-            if number != MessageType.COORDINATE_BATCH_UPDATE:
-                self._written.data_changes += not records.is_about_snapshots(request)
+            is_coordinate = number == MessageType.COORDINATE_BATCH_UPDATE
+            if not is_coordinate and not records.is_about_snapshots(request):
+                self._written.data_changes += 1
             result = self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
             return error

@@ -2,7 +2,7 @@
 
 Checks begin as critical, and sidecars from files get the lowest free port. Either would interrupt calls. So
 an agent with proxies keeps the statuses and ports in a file, which counts only until a reboot. The file is
-written only when they change. A sign of life in memory tells for how long they were still true.
+written only when they change. A heartbeat (`SignOfLife`) records until when they were still true.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class Resumption:
             self._written = None
             dated = msgspec.structs.replace(content, written_s=now_s)
             if not await asyncio.to_thread(_write, self._path, dated):
-                return  # A sign of life would vouch for outdated statuses.
+                return  # With a sign of life, the outdated statuses would count as recent.
             self._written = content
         await asyncio.to_thread(self._sign.give, now_s)
 

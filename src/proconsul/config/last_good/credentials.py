@@ -79,8 +79,12 @@ def without_withdrawn(present_text: str, copy: Tree) -> Tree:
             return [pruned(key, item, is_below) for item in value if is_kept(key, item, is_below)]
         if not isinstance(value, dict):
             return value
-        rows = ((name, item, is_below or is_credential(name)) for name, item in value.items())
-        return {row[0]: pruned(*row) for row in rows if is_kept(*row)}
+        kept = {}
+        for name, item in value.items():
+            is_guarded = is_below or is_credential(name)
+            if is_kept(name, item, is_guarded):
+                kept[name] = pruned(name, item, is_guarded)
+        return kept
 
     result: Tree = pruned("", copy, False)
     return result

@@ -25,7 +25,7 @@ class FailedStarts(GoStruct, frozen=True):
 
 
 class LastGood(GoStruct, frozen=True):
-    """A reload does not try the settings that need a restart, so it cannot vouch for them."""
+    """The copy. It has two versions of the files, since a reload does not try all of their settings."""
 
     started: FileTexts
     """The source of the settings that need a restart."""

@@ -20,7 +20,11 @@ def life_of(root: Root) -> RootLife:
 
 
 def root_warnings(context: ServerContext, tls: TlsContexts) -> list[Finding]:
-    """Warns in the root's last year. Of the managed one, only the primary warns, until all servers do."""
+    """Returns a warning in the root's last year.
+
+    Only the primary warns of a managed root. It stops `WARN_BEFORE` the end, because every server then has
+    the general warning about expiring certificates.
+    """
     now_s = context.unix_ns() / 1e9
     trust = context.membership.current.trust
     if not context.config.agent_ca.enabled:

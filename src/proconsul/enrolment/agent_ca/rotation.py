@@ -59,7 +59,7 @@ class Rotation:
         self._grace: tuple[tuple[int, ...], float] = (), 0.0
         """The `Trust.progress` at which only such sites were awaited, and the loop's time when that ends."""
         self._awaited_since: tuple[tuple[int, ...], float] = (), 0.0
-        """The `Trust.progress` at which anybody is awaited, and the loop's time when that began."""
+        """The `Trust.progress` at which a site or machine is awaited, and the loop's time at its start."""
         self._branch_reports: dict[str, tuple[Progress, float]] = {}
         """The last report of each branch, with the loop's time of its arrival."""
 

@@ -135,14 +135,16 @@ class Inspection(ReportRecord, frozen=True):
     """The servers that may have data from before the last recovery. Only a leader names them."""
 
     def found(self) -> Iterator[Finding]:
-        """Yields the findings of both lists. The list decides what is a fault, as 0.3.0 sends no severity."""
-        for rows, otherwise in (
-            (self.findings, Severity.CRITICAL),
-            (self.warnings, Severity.WARNING),
-        ):
-            for finding in map(received_finding, rows):
-                agrees = finding.severity.is_fault is otherwise.is_fault
-                yield finding if agrees else replace(finding, severity=otherwise)
+        """Yields the findings of both lists.
+
+        The list decides what is a fault, because 0.3.0 sends no severity. Remove in 0.5.0.
+        """
+        for finding in map(received_finding, self.findings):
+            is_fault = finding.severity.is_fault
+            yield finding if is_fault else replace(finding, severity=Severity.CRITICAL)
+        for finding in map(received_finding, self.warnings):
+            is_fault = finding.severity.is_fault
+            yield replace(finding, severity=Severity.WARNING) if is_fault else finding
 
 
 def health_row(finding: Finding) -> FindingRow:

@@ -99,14 +99,13 @@ class RootRenewal:
 
 
 def root_warnings(authority: CertificateAuthority) -> list[Finding]:
-    """Warns of this datacenter's root in its last year, until the warning of all certificates begins."""
+    """Returns a warning in the root's last year, until the general warning about certificates begins."""
     context = authority.context
     now_s = context.unix_ns() / 1e9
     root = _active_life(authority) if authority.has_own_root else None
-    if (
-        not (root and root.needs_warning(now_s))
-        or root.ends_s - now_s < WARN_BEFORE.total_seconds()
-    ):
+    if root is None or not root.needs_warning(now_s):
+        return []
+    if root.ends_s - now_s < WARN_BEFORE.total_seconds():
         return []
     name = context.datacenter
     ending = f"the mesh's root in {name} ends on {utc(int(root.ends_s) * 10**9):%F}"

@@ -117,7 +117,8 @@ class ReplicaComparison:
 
     def _is_due(self) -> bool:
         is_idle = self._checkpoint == (self.verified_index, self._context.store.data_changes)
-        return self._clock() >= self.due_at + is_idle * (IDLE_FACTOR - 1) * INTERVAL_S
+        delay_s = (IDLE_FACTOR - 1) * INTERVAL_S if is_idle else 0.0
+        return self._clock() >= self.due_at + delay_s
 
     def _members(self) -> set[str]:
         return {peer.id for peer in self._raft.configuration()[0].servers}

@@ -39,8 +39,12 @@ class SavedRoots(Struct, frozen=True):
         return SavedRoots(self.mesh or other.mesh, self.agents or other.agents)
 
     def were_replaced(self, present: SavedRoots) -> bool:
-        """Returns True after a rotation. A first root is none, and neither is an upgrade."""
-        return self.completed(present) != present.completed(self)
+        """Returns True if an ID is known on both sides, and differs.
+
+        So the creation of a first root is no rotation. Neither is an upgrade, before which no ID was stored.
+        """
+        pairs = (self.mesh, present.mesh), (self.agents, present.agents)
+        return any(old and new and old != new for old, new in pairs)
 
 
 SAVED_ROOTS = Record(ROOTS_RECORD, SavedRoots, is_portable=True)
