@@ -133,7 +133,7 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
-            witness=SimpleNamespace(respond=_no_work),
+            witness=SimpleNamespace(respond=_no_work, has_left=lambda _: False),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),

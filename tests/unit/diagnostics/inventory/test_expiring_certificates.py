@@ -38,6 +38,9 @@ class Pool:
             SimpleNamespace(name=name, tags=tags[name], status=MemberStatus.ALIVE) for name in tags
         ]
 
+    def alive_count(self) -> int:
+        return len(self.members())
+
     async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> GossipQueryResult:
         self.requested_pages.append(payload[0])
         await asyncio.sleep(0.5)
