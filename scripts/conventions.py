@@ -46,7 +46,7 @@ VERDICTS_IN_VIEWS = {
     for path, count in {
         "cli/federation/matrix.py": 1,
         "cli/mesh/why.py": 1,
-        "diagnostics/overview/causes.py": 3,
+        "diagnostics/overview/causes.py": 2,
         "host/status/site_services.py": 1,
     }.items()
 }

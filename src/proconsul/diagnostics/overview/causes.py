@@ -18,7 +18,7 @@ from proconsul.diagnostics.overview.findings import Freshness, State, problem_of
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.faults import VIEW, Viewpoint
+from proconsul.domain.diagnosis.faults import VIEW, Viewpoint, most_precise
 from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status.probed_route import FoundBy, ProbeFinding, cuts_calls
@@ -267,21 +267,11 @@ def _cause(
     links = sorted({symptom.link for symptom in symptoms} - {""})
     state = worst(symptom.state for symptom in symptoms)
     most_urgent = min((state.severity, *severities), key=lambda severity: severity.rank)
-    problem = replace(_most_precise(own[0].problem, symptoms), severity=most_urgent)
+    ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
+    problem = replace(most_precise(own[0].problem, ours), severity=most_urgent)
     if place in datacenters:  # A probe names the datacenter that it has asked, or none.
         problem = replace(problem, datacenter=place)
     elif not problem.datacenter:
         places = (symptom.problem.datacenter for symptom in own)
         problem = replace(problem, datacenter=next(filter(None, places), ""))
     return RootCause(fault, title, state, problem, list(labels), links)
-
-
-def _most_precise(first: FindingRow, symptoms: Sequence[_Symptom]) -> FindingRow:
-    """Returns `first`, unless it suspects a gateway, and our probes show that only the route back fails."""
-    if first.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
-        return first
-    ours = (symptom.problem for symptom in symptoms if symptom.kind == _OWN_FINDING)
-    for row in ours:
-        if row.cause in (routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code):
-            return row
-    return first

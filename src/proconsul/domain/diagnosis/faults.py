@@ -1,4 +1,4 @@
-"""The rules by which one failed component explains another. Only `ordering` applies them.
+"""The rules by which one failed component explains another. `ordering` applies them.
 
 The catalog relates causes. These rules relate faults, such as `gateway/dc2`, and need all findings together:
 
@@ -18,13 +18,13 @@ the probes of several datacenters, and set `Finding.cut`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
 
 VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
@@ -128,6 +128,18 @@ class Faults:
             else:
                 fault = link_fault(source, target)
                 yield cut.fault, links.setdefault(fault, replace(cut, fault=fault))
+
+
+def most_precise(reported: FindingRow, ours: Iterable[FindingRow]) -> FindingRow:
+    """Returns the finding that describes a fault best. `ours` are our own probes' findings about it.
+
+    If dc2 cannot reach our gateway, it reports that the gateway does not respond. Our own probes may show
+    that the gateway works, and that only the route back to us fails. That finding has the right remedy.
+    """
+    if reported.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
+        return reported
+    of_return = routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code
+    return next((row for row in ours if row.cause in of_return), reported)
 
 
 def _members(findings: Sequence[Finding]) -> list[Finding]:

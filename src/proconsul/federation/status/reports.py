@@ -33,7 +33,7 @@ from proconsul.federation.status.probed_route import (
 class ProbeSummary(ReportRecord, frozen=True, kw_only=True, dict=True):
     """What the server `node` has measured, and what it has concluded.
 
-    `probes` and `findings` have no default. The report of 0.3.0 lacks them, and must not pass for healthy.
+    `probes` and `findings` have no default. A report without them must be unreadable, and not look healthy.
     """
 
     node: str
