@@ -89,7 +89,10 @@ class LiveMatrix:
         clock = asyncio.get_running_loop().time
         if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
             for name, last in self._observations.items():
-                if self._wall() - last.seen_at > REFRESH_S and not self._polls[name].start().done():
+                is_old = (
+                    not 0 <= self._wall() - last.seen_at <= REFRESH_S
+                )  # The clock may be set back.
+                if is_old and not self._polls[name].start().done():
                     self._observations[name] = replace(
                         last, view=Freshness.PENDING, problem=PENDING
                     )

@@ -1,4 +1,4 @@
-"""The rules by which one failed component explains another. Only `ordering` applies them.
+"""The rules by which one failed component explains another. `ordering` applies them.
 
 The catalog relates causes. These rules relate faults, such as `gateway/dc2`, and need all findings together:
 
@@ -11,25 +11,27 @@ The catalog relates causes. These rules relate faults, such as `gateway/dc2`, an
     dc2 and dc3 blame each other, and a member of dc3 fails     that member
     dc2 and dc3 blame each other, and no member fails           the link between them
 
+A cut is a finding that calls from one datacenter to another fail. A member is a server or a gateway.
 Only the source of a link can measure it. The rules about cuts therefore apply only to reports that combine
 the probes of several datacenters, and set `Finding.cut`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
 
 VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
 SOME_CLOCK = f"{Component.CLOCK}/"
 """The fault of two clocks that differ, if it is not known which datacenter has the wrong one."""
 SKEWED_SITES_MIN = 2
+_DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
 
 
 class Viewpoint(NamedTuple):
@@ -112,9 +114,10 @@ class Faults:
     ) -> Iterator[tuple[str, Finding]]:
         """A timeout names no component, so any more precise fault of that datacenter explains it."""
         timeout = f"{Component.DATACENTER}/{name}"
-        keys = self._by_fault.get(f"{Component.GOSSIP_KEY}/", [None])[0]
-        if cut := self._cuts.get((home, name)) or keys:
-            yield from ((timeout, cut), (f"{VIEW}/{name}", cut))
+        wrong_key = next(iter(self._by_fault.get(f"{Component.GOSSIP_KEY}/", ())), None)
+        if cut := self._cuts.get((home, name)) or wrong_key:
+            yield timeout, cut
+            yield f"{VIEW}/{name}", cut
         for part in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE):
             if known := self._by_fault.get(f"{part}/{name}"):
                 yield timeout, known[0]
@@ -125,13 +128,10 @@ class Faults:
         links: dict[str, Finding] = {}
         for (source, target), cut in self._cuts.items():
             back = self._cuts.get((target, source))
-            if (
-                back is None
-                or source == target
-                or (place_of(cut), place_of(back)) != (target, source)
-            ):
+            if back is None or source == target:
                 continue
-            if _members(self._by_fault[cut.fault]):
+            is_mutual = place_of(cut) == target and place_of(back) == source
+            if not is_mutual or _members(self._by_fault[cut.fault]):
                 continue
             if _members(self._by_fault[back.fault]):
                 yield cut.fault, back
@@ -140,7 +140,16 @@ class Faults:
                 yield cut.fault, links.setdefault(fault, replace(cut, fault=fault))
 
 
-_DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
+def most_precise(reported: FindingRow, ours: Iterable[FindingRow]) -> FindingRow:
+    """Returns the finding that describes a fault best. `ours` are our own probes' findings about it.
+
+    If dc2 cannot reach our gateway, it reports that the gateway does not respond. Our own probes may show
+    that the gateway works, and that only the route back to us fails. That finding has the right remedy.
+    """
+    if reported.cause != routes.REMOTE_GATEWAY_UNREACHABLE.code:
+        return reported
+    of_return = routes.UNREACHABLE_FROM_OUTSIDE.code, routes.NO_RETURN_ROUTE.code
+    return next((row for row in ours if row.cause in of_return), reported)
 
 
 def _members(findings: Sequence[Finding]) -> list[Finding]:
