@@ -32,7 +32,7 @@ def summary(*probed: ProbedRoute, here: str = "dc1") -> dict[str, Any]:
         "primary_datacenter": "dc1",
         "datacenters": tuple(route.row() for route in probed),
         "probes": tuple(each for route in probed for each in route.probes),
-        "findings": completed(probed, here, "dc1", ()),
+        "findings": completed(probed, here, "s1", "dc1", ()),
     }
 
 
