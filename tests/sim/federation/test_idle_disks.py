@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections import Counter
 from pathlib import Path
@@ -123,6 +124,8 @@ def test_an_unchanged_state_gets_one_snapshot_a_day_and_a_change_gets_the_next_o
     assert pass_hours(s1, 1) == 4
     s1.restart()
     federation.until(s1.is_ready)
+    assert pass_hours(s1, 1) == 5
+    Path(json.loads(s1.run("snapshot status -format json"))["Last"]["Location"]).unlink()
     assert pass_hours(s1, 1) == 5
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from contextlib import suppress
 
 from msgspec import Struct
@@ -13,6 +14,7 @@ from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import (
     PROTECTION_RECORD,
+    S3_SCHEME,
     SCHEDULE_RECORD,
     SavedSnapshot,
     SnapshotProtection,
@@ -79,6 +81,17 @@ class _OwnSnapshot(Struct, frozen=True):
     schedule: SnapshotSchedule
     data_changes: int
     taken_s: float
+
+
+async def _is_lost(saved: SavedSnapshot) -> bool:
+    """Returns True if a file is missing, or its disk does not respond. S3 is not asked."""
+    if saved.location.startswith(S3_SCHEME):
+        return False
+    try:
+        async with asyncio.timeout(CHECK_S):
+            return not await asyncio.to_thread(os.path.exists, saved.location)
+    except TimeoutError:
+        return True
 
 
 SCHEDULE_STATE = Record(SCHEDULE_RECORD, ScheduleState, is_portable=True)
@@ -205,7 +218,7 @@ class ScheduledSnapshots:
             wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
-            elif not has_rotated and self._is_last_current(schedule):
+            elif not has_rotated and await self._is_last_current(schedule):
                 self._state = replace(self._state, taken_s=self._now_s())
             elif not await self._attempt(schedule) and schedule is self._schedule:
                 backoff = Backoff(
@@ -213,15 +226,17 @@ class ScheduledSnapshots:
                 )
                 self._retry_at = clock() + min(backoff.delay_s(), schedule.interval_s)
 
-    def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
+    async def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
         """Returns True if another snapshot would add nothing.
 
-        That needs a snapshot of this process with the same settings, which is less than a day old, and no
-        change since then. After a restart, an election or a failure, the next one that is due is taken.
+        That needs a snapshot of this process with the same settings, which is less than a day old and still
+        there, and no change since then. After a restart, an election or a failure, the next one is taken.
         """
         own = self._own
         state = self._state
         if own is None or own.saved != state.last or state.failures or state.is_restored:
+            return False
+        if self._protection.encrypted_to != schedule.encrypt_to or await _is_lost(own.saved):
             return False
         is_recent = 0 <= self._now_s() - own.taken_s < UNCHANGED_S_MAX
         is_unchanged = own.data_changes == self._context.store.data_changes
