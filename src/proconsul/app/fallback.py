@@ -19,7 +19,6 @@ from proconsul.config.last_good.record import FailedStarts, FileTexts, LastGood
 from proconsul.config.load import Loaded
 from proconsul.config.reload import reloadable
 from proconsul.domain.federation.self_check import CONFIG_FAULT_CHARS_MAX
-from proconsul.raft.core.types import RaftError
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError, ListenError, NewerDataError
@@ -133,6 +132,8 @@ class ConfigFallback:
             return False
         if isinstance(error, ListenError):
             return not any(error.address in found for found in listeners_of(copy.config).values())
+        from proconsul.raft.core.types import RaftError  # `validate` must not load Raft.
+
         cause: BaseException | None = error
         while cause is not None:
             if isinstance(cause, RaftError | NewerDataError):

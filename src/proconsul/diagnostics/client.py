@@ -22,8 +22,7 @@ from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import ServerReport, ServerReportRequest
 from proconsul.domain.operator.types import RaftServer, leader_of
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.federation.status.collector import SERVERS_MAX
-from proconsul.federation.status.coverage import EVERYWHERE, Coverage
+from proconsul.federation.status.coverage import EVERYWHERE, SERVERS_MAX, Coverage
 from proconsul.federation.status.reports import ProbeReport, ServerDetails
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options

@@ -105,7 +105,7 @@ def test_generated_files_are_the_present_ones_and_new_own_files_are_left_out(
 
 @pytest.mark.parametrize(
     ("present", "names"),
-    [('{"service": ', ["own"]), ('{"service": {"nmae": "own"}}', ["own"]), (ADDED, ["a"])],
+    [('{"service": ', ["own"]), ('{"service": {"title": "own"}}', ["own"]), (ADDED, ["a"])],
 )
 def test_an_operators_file_has_a_copy_even_if_it_is_named_like_a_generated_one(
     tmp_path: Path, present: str, names: list[str]
@@ -115,7 +115,7 @@ def test_an_operators_file_has_a_copy_even_if_it_is_named_like_a_generated_one(
     assert [row["Name"] for row in config.service_definitions] == names
 
 
-@pytest.mark.parametrize("broken", [ADDED[:-1], ADDED.replace("name", "nmae")])
+@pytest.mark.parametrize("broken", [ADDED[:-1], ADDED.replace("name", "title")])
 def test_a_broken_file_of_services_add_is_left_out(tmp_path: Path, broken: str) -> None:
     assert not load(tmp_path, "", {"service-a.json": broken}).service_definitions
 

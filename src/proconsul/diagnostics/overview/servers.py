@@ -25,7 +25,7 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError
 from proconsul.domain.operator.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator.types import RaftServer, leader_of
-from proconsul.federation.status.collector import SERVERS_MAX
+from proconsul.federation.status.coverage import SERVERS_MAX
 from proconsul.federation.status.reports import ServerDetails
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently

@@ -17,7 +17,7 @@ from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.history import STRANGERS_MAX
 from proconsul.federation.status.blame import with_isolation, with_obstacle
 from proconsul.federation.status.completion import completed
-from proconsul.federation.status.coverage import SLOT_S, SLOTS
+from proconsul.federation.status.coverage import SERVERS_MAX, SLOT_S, SLOTS
 from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
@@ -33,8 +33,6 @@ from proconsul.runtime.scope import run_concurrently
 from proconsul.util.clock import rfc3339
 from proconsul.util.defaults import STATUS_S
 
-SERVERS_MAX = 16
-"""The limit for one datacenter in a report."""
 SILENT_CONCURRENCY = 128
 """How many datacenters that seem to be off are probed at a time, apart from the others."""
 

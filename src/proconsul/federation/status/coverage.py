@@ -15,6 +15,8 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.util.defaults import STATUS_CONCURRENCY, STATUS_S
 
+SERVERS_MAX = 16
+"""The limit for one datacenter in a report."""
 SLOTS = 8
 """How many datacenters a server probes together, while their probes are quick.
 

@@ -81,7 +81,7 @@ async def test_only_the_primary_says_who_lags_and_many_lags_are_folded() -> None
         return replace(route, findings=tuple(lags))
 
     probed = with_findings_at_their_sites([*map(with_claims, report.routes.values())])
-    findings = completed(probed, HUB, HUB, ())
+    findings = completed(probed, HUB, "s1", HUB, ())
     assert {row.datacenter: row.seen_from for row in findings} == {liar: liar} | dict.fromkeys(
         lagging, HUB
     )

@@ -68,7 +68,11 @@ function snapshots({ Snapshots, Advice, Servers }) {
     return notice(hasProblem ? "bad" : "warn", "No good snapshot yet", details);
   }
   const details = html`${schedule} ${Last.Node} saved ${bytes(Last.SizeBytes)} to <code>${Last.Location}</code>`;
-  return notice(hasProblem ? "warn" : "good", `Last good snapshot: up to date ${duration(AgeSeconds ?? 0)} ago`, details);
+  return notice(
+    hasProblem ? "warn" : "good",
+    `Last good snapshot: up to date ${duration(AgeSeconds ?? 0)} ago`,
+    details,
+  );
 }
 
 /** @param {Autopilot} settings */
