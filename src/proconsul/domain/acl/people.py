@@ -1,0 +1,27 @@
+"""Says which tokens belong to people.
+
+There is no directory of users. A person exists as long as a global token's description names her, in the same
+way as for machines. Only `acl:write` or a sign-in can choose such a description, because that of a workload's
+login begins with other words. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+
+from proconsul.domain.acl.types import ACLToken
+
+NAME = re.compile(r"[a-z0-9][a-z0-9._+@-]{0,127}")
+"""A person's name, such as `ada` or `ada@example.com`. It is in lower case."""
+_PREFIX = "person "
+
+
+def description_of(name: str) -> str:
+    """Returns the description of a person's tokens. The caller has checked the name against `NAME`."""
+    return _PREFIX + name
+
+
+def person_of(token: ACLToken) -> str:
+    """Returns the name of the person to whom a token belongs, or "" if it is no person's."""
+    name = token.description.removeprefix(_PREFIX)
+    return name if name != token.description and not token.local and NAME.fullmatch(name) else ""
