@@ -95,6 +95,8 @@ FIELDS: dict[type, str] = {
     acl.ACLBindingRuleDeleteRequest: "id=binding_rule_id",
     acl.ACLLoginRequest: "auth.auth_method",
     acl.ACLLogoutRequest: "",
+    acl.ACLBranchLogoutRequest: "accessor_id",
+    acl.ACLOIDCCallbackRequest: "auth.auth_method",
     rows.ACLToken: f"name description local type auth_method {_LINKS}",
     rows.ACLPolicy: "id name",
     rows.ACLRole: f"id name {_LINKS.replace(' roles', '')}",

@@ -184,16 +184,16 @@ _HTTP_NAMES = frozenset(f.name for f in API_FLAGS)
 def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     """Returns the HTTP client for the flags and the environment. Raises CommandError.
 
-    Without a token, root gets the machine's. Commands that pass their token on, delete it, or have the
-    agent store it must turn `as_root` off.
+    Without a token, a person gets that of her sign-in, and otherwise root gets the machine's. Commands
+    that pass their token on, delete it, or have the agent store it must turn `as_root` off.
     """
     from proconsul.cli.connection import settings_from
-    from proconsul.cli.tokens import with_guarded_token, with_root_token
+    from proconsul.cli.tokens import with_guarded_token, with_root_token, with_saved_token
     from proconsul.client import Client
 
     settings = settings_from(parsed)
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
-        settings = with_root_token(settings)
+        settings = with_saved_token(settings) or with_root_token(settings)
     return Client(settings if "http-addr" in parsed.given else with_guarded_token(settings))
 
 

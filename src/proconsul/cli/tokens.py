@@ -1,14 +1,21 @@
-"""Finds root's token on a machine that `setup` has set up, and notices a missing token."""
+"""Finds the token of a sign-in, or root's on a machine that `setup` has set up, and notices a missing token."""
 
 from __future__ import annotations
 
 import os
 
+from proconsul.cli.saved_tokens import saved_token
 from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.util import socket_paths
 from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 
 ROOT_TOKEN_FILE = f"{CONFIG_DIRECTORY}/{MANAGEMENT_TOKEN_FILE}"
+
+
+def with_saved_token(settings: ConnectionSettings) -> ConnectionSettings | None:
+    """Adds the token that the user got by a sign-in at this address. Returns None if there is none."""
+    secret = saved_token(settings)
+    return with_guarded_token(settings._replace(token=secret)) if secret else None
 
 
 def with_root_token(settings: ConnectionSettings) -> ConnectionSettings:

@@ -119,6 +119,8 @@ class Capability(Flag):
     """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
     SYNCHRONISATION = 1 << 56
     """Replicates entries, intentions and ACLs by their changes, and commits those whole (ADR 91)."""
+    SIGN_INS = 1 << 59
+    """Serves the auth method `oidc`, and hides its client secret (ADR 96)."""
 
     @property
     def names(self) -> list[str]:

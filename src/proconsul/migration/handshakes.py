@@ -161,7 +161,7 @@ def _other_peers(findings: Findings, scope: TaskScope) -> Iterator[Attempt]:
     config = findings.config
     tables = findings.store.tables
     for method in AUTH_METHODS.rows(tables).values():
-        if method.type in ("jwt", "kubernetes"):  # the others are missing features
+        if method.type in ("jwt", "kubernetes", "oidc"):  # the others are missing features
             yield f"the auth method {method.name}", partial(_probe_method, method, scope)
     if config and (rules := config.auto_config.rules):
         yield "the issuer of auto_config", lambda: JwtValidator(rules.jwt, scope.spawn).probe()

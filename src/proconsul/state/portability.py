@@ -158,7 +158,9 @@ def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
             modes = (getattr(t.config_entries.get(key), "mutual_tls_mode", "") for key in keys)
             if next(filter(None, modes), "") != "permissive":
                 yield unsupported.PROXY_TLS_MODE, "Proxy.MutualTLSMode"
-        case ACLAuthMethod(type=kind) if kind not in ("jwt", "kubernetes"):
+        case ACLAuthMethod(type="oidc") if not row.is_global:
+            yield unsupported.LOGINS, "oidc with local tokens"
+        case ACLAuthMethod(type=kind) if kind not in ("jwt", "kubernetes", "oidc"):
             yield unsupported.LOGINS, kind
         case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
             yield unsupported.JWT_SETTINGS, problem

@@ -23,7 +23,7 @@ PROXY_EXTENSIONS = (
     "Envoy extensions in a registration are not supported: set them in service-defaults"
 )
 RESOURCE_API = "The v2 resource API is not supported: use the catalog and config entries"
-LOGINS = "Logins with AWS or in a browser are not supported: use an auth method of the type jwt"
+LOGINS = "Logins of this kind are not supported: use the type jwt, or oidc with global tokens"
 CA_PROVIDER = (
     "This CA is not supported: change to the built-in one, or to Vault with a supported login"
 )

@@ -167,7 +167,10 @@ def _of_outbound_only() -> Iterator[tuple[str, Fault]]:
     yield "shop gateway", _stopped("t1", "gateway", "no-tunnel")
     yield "shop power", _without_power("site-silent", "t1", "c2")
     yield "shop link", _cut("dc1", "dc2", "site-silent", both=True)
-    yield "shop service", _stopped("c2", "till", "service-down", "restart the sidecar of till on c2")
+    yield (
+        "shop service",
+        _stopped("c2", "till", "service-down", "restart the sidecar of till on c2"),
+    )
     yield "shop client", _without_power("machine-silent", "c2")
 
 

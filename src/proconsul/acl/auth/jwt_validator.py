@@ -34,16 +34,19 @@ def read_header(token: str) -> dict[str, Any] | None:
 class JwtValidator:
     """Verifies the JWTs of one issuer. Keep it, because it caches the keys."""
 
-    def __init__(self, config: JwtConfig, spawn: Spawn) -> None:
-        """Does no I/O. Raises `DomainError` for invalid settings."""
+    def __init__(self, config: JwtConfig, spawn: Spawn, keys: RemoteKeys | None = None) -> None:
+        """Does no I/O. `keys` are those of `config`, if the caller needs them too.
+
+        Raises `DomainError` for invalid settings.
+        """
         config.validate()
         self._config = config
         self._static = [
             parse_pem(pem, f"JWTValidationPubKeys[{at}]")
             for at, pem in enumerate(config.jwt_validation_pub_keys or ())
         ]
-        self._remote = None if self._static else RemoteKeys(config, spawn)
-        self.blank = self._identity({})
+        self._remote = None if self._static else keys or RemoteKeys(config, spawn)
+        self.blank = self.identity({})
         """An identity without values, by which selectors and variables can be checked."""
 
     async def probe(self) -> None:
@@ -56,15 +59,19 @@ class JwtValidator:
 
         Raises `PermissionDeniedError` if it is not, and `DomainError` or `BusyError` if the issuer fails.
         """
+        return self.identity(await self.verified_claims(token, now_s))
+
+    async def verified_claims(self, token: str, now_s: float) -> dict[str, Any]:
+        """Returns all claims of a JWT that is valid at `now_s`. Raises the same errors as `verify`."""
         payload = await self._signed_payload(token.strip())
         try:
             claims = msgspec.json.decode(payload, type=dict[str, Any])
         except (msgspec.DecodeError, ValueError, RecursionError):
             raise PermissionDeniedError("the claims of the JWT are not a JSON object") from None
-        if self._remote and self._remote.issuer not in ("", claims.get("iss")):
+        if self._remote and self._remote.provider.issuer not in ("", claims.get("iss")):
             raise PermissionDeniedError("the issuer of the JWT (iss) is not the OIDCDiscoveryURL")
         check_claims(self._config, claims, now_s)
-        return self._identity(claims)
+        return claims
 
     async def _signed_payload(self, token: str) -> bytes:
         if (header := read_header(token)) is None:
@@ -82,7 +89,8 @@ class JwtValidator:
             raise PermissionDeniedError("no known key successfully validated the token signature")
         return payload
 
-    def _identity(self, claims: dict[str, Any]) -> LoginIdentity:
+    def identity(self, claims: dict[str, Any]) -> LoginIdentity:
+        """Returns what binding rules see of verified claims."""
         mapped = map_claims(self._config, claims)
         keys = (self._config.claim_mappings or {}).values()
         return LoginIdentity(mapped, {f"value.{key}": mapped.value.get(key, "") for key in keys})

@@ -74,9 +74,15 @@ class _KeySet(Struct):
     keys: list[dict[str, Any]]
 
 
-class _Provider(Struct):
+class OpenIdProvider(Struct):
+    """What discovery says about an issuer. One at which nobody signs in has no endpoints."""
+
     issuer: str
     jwks_uri: str
+    authorization_endpoint: str = ""
+    token_endpoint: str = ""
+    userinfo_endpoint: str = ""
+    token_endpoint_auth_methods_supported: list[str] = []
 
 
 def _signing_keys(key_set: _KeySet) -> list[PublicKey]:
@@ -100,7 +106,7 @@ class RemoteKeys:
         self._config = config
         self._setting = "JWKS" if config.jwks_url else "OIDCDiscovery"
         try:
-            self._tls = trusting(config.jwks_ca_cert or config.oidc_discovery_ca_cert)
+            self.tls = trusting(config.jwks_ca_cert or config.oidc_discovery_ca_cert)
         except ValueError as error:
             raise DomainError(f"error checking {self._setting}CACert: {error}") from None
         self._flight = SingleFlight.of_task("jwks", self._refresh, spawn, 0.0)
@@ -108,8 +114,8 @@ class RemoteKeys:
         self._attempts = self._keys_attempt = self._waiting = 0
         """`_keys_attempt <= _attempts` is the number of the fetch that brought `_keys`."""
         self._expires_at = self._next_attempt_at = -math.inf
-        self.issuer = ""
-        """The issuer's name according to discovery; "" for a plain JWKS."""
+        self.provider = OpenIdProvider("", "")
+        """The result of the last discovery. It stays empty for a plain JWKS."""
 
     def cached(self) -> list[PublicKey]:
         """Returns the last keys, unless they are too old."""
@@ -138,7 +144,7 @@ class RemoteKeys:
         self._next_attempt_at = clock() + FETCH_INTERVAL_S
         try:
             url = self._config.jwks_url or await self._discover()
-            key_set = await call_json(url, _KeySet, self._tls)
+            key_set = await call_json(url, _KeySet, self.tls)
         except (RemoteApiError, ValueError) as error:
             log.warning("Cannot fetch the keys of an issuer of JWTs: error=%s", error)
             return Refusal(str(error))
@@ -156,9 +162,11 @@ class RemoteKeys:
     async def _discover(self) -> str:
         """Returns the URL of the keys. Raises `RemoteApiError`, ValueError."""
         base = self._config.oidc_discovery_url.removesuffix("/")
-        provider = await call_json(f"{base}/.well-known/openid-configuration", _Provider, self._tls)
+        provider = await call_json(
+            f"{base}/.well-known/openid-configuration", OpenIdProvider, self.tls
+        )
         if provider.issuer.removesuffix("/") != base:
             raise ValueError(f"the issuer calls itself {provider.issuer[:200]!r}: use that URL")
         split_url(provider.jwks_uri, referrer=base)
-        self.issuer = provider.issuer
+        self.provider = provider
         return provider.jwks_uri

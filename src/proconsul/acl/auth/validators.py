@@ -6,19 +6,18 @@ from typing import TypeAlias, TypeVar
 
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesConfig, KubernetesValidator
+from proconsul.acl.auth.oidc_validator import OidcValidator
 from proconsul.domain.acl.claims import JwtConfig
+from proconsul.domain.acl.oidc import OidcConfig
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.runtime.single_flight import Spawn
 
-Validator: TypeAlias = JwtValidator | KubernetesValidator
-Config = TypeVar("Config", JwtConfig, KubernetesConfig)
+Validator: TypeAlias = JwtValidator | KubernetesValidator | OidcValidator
+Config = TypeVar("Config", JwtConfig, KubernetesConfig, OidcConfig)
 
-_UNSUPPORTED = {
-    "oidc": '. "oidc" is a feature of Consul Enterprise: use "jwt" with OIDCDiscoveryURL',
-    "aws-iam": '. "aws-iam" is not supported',
-}
+_UNSUPPORTED = {"aws-iam": '. "aws-iam" is not supported'}
 
 
 def build_validator(method: ACLAuthMethod, spawn: Spawn) -> Validator:
@@ -28,9 +27,11 @@ def build_validator(method: ACLAuthMethod, spawn: Spawn) -> Validator:
             return JwtValidator(_decode(method, JwtConfig), spawn)
         case "kubernetes":
             return KubernetesValidator(_decode(method, KubernetesConfig))
+        case "oidc":
+            return OidcValidator(_decode(method, OidcConfig), spawn)
         case other:
             raise DomainError(
-                f"Type should be one of: [jwt kubernetes]{_UNSUPPORTED.get(other, '')}"
+                f"Type should be one of: [jwt kubernetes oidc]{_UNSUPPORTED.get(other, '')}"
             )
 
 

@@ -139,7 +139,7 @@ def _write(parsed: Parsed, base: ACLAuthMethod, failure: str) -> None:
     _show(parsed, s.attempt(connect(parsed), call, failure))
 
 
-@command(string_flag("type", "The type {jwt|kubernetes}"), *_CONTENT)
+@command(string_flag("type", "The type {jwt|kubernetes|oidc}"), *_CONTENT)
 def create(parsed: Parsed) -> None:
     r"""Lets programs log in with the JWTs of an issuer, or with the service accounts of
     Kubernetes. Binding rules decide what they may do.

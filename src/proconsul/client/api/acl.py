@@ -786,6 +786,65 @@ class AclOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def oidc_auth_url(
+        self,
+        *,
+        auth_method: str | None = None,
+        redirect_uri: str | None = None,
+        client_nonce: str | None = None,
+        meta: Mapping[str, str] | None = None,
+        body: models.ACLOIDCAuthURLParams | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.SignInAddress]:
+        """Begins a sign-in, and returns the provider's address.
+
+        The primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`.
+        Send a random `ClientNonce`, without which a stolen code can be used. `Meta` is refused.
+        """
+        return ApiCall(
+            "POST",
+            "/v1/acl/oidc/auth-url",
+            body=object_body(
+                body,
+                {
+                    "AuthMethod": auth_method,
+                    "RedirectURI": redirect_uri,
+                    "ClientNonce": client_nonce,
+                    "Meta": meta,
+                },
+            ),
+            returns="SignInAddress",
+        )
+
+    @operation
+    def oidc_callback(
+        self,
+        *,
+        auth_method: str | None = None,
+        state: str | None = None,
+        code: str | None = None,
+        client_nonce: str | None = None,
+        body: models.ACLOIDCCallbackParams | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.ACLToken]:
+        """Exchanges the provider's code for a person's token, and returns it.
+
+        In a branch, the secret works only there. A refused sign-in gets 403 with the reason.
+        """
+        return ApiCall(
+            "POST",
+            "/v1/acl/oidc/callback",
+            body=object_body(
+                body,
+                {
+                    "AuthMethod": auth_method,
+                    "State": state,
+                    "Code": code,
+                    "ClientNonce": client_nonce,
+                },
+            ),
+            returns="ACLToken",
+        )
+
+    @operation
     def logout(self, *, dc: str | None = None) -> ApiCall[bool]:
         """Deletes the token of the request, which must come from a login."""
         return ApiCall("POST", "/v1/acl/logout", query={"dc": dc or None}, returns="bool")
@@ -875,6 +934,8 @@ class AclOperations(ApiGroup[ClientT]):
         max_stale: str | None = None,
     ) -> ApiCall[models.ACLAuthMethod | None]:
         """Returns an auth method, or 404.
+
+        `OIDCClientSecret` is hidden without `acl:write`.
 
         Permissions: acl:read.
         """

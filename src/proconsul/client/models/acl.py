@@ -92,6 +92,24 @@ class ACLNodeIdentity(Model):
     datacenter: str = json_field("Datacenter")
 
 
+class ACLOIDCAuthURLParams(Model):
+    """An object of `acl.oidc_auth_url`."""
+
+    auth_method: str = json_field("AuthMethod")
+    redirect_uri: str = json_field("RedirectURI")
+    client_nonce: str = json_field("ClientNonce")
+    meta: dict[str, str] = json_field("Meta")
+
+
+class ACLOIDCCallbackParams(Model):
+    """An object of `acl.oidc_callback`."""
+
+    auth_method: str = json_field("AuthMethod")
+    state: str = json_field("State")
+    code: str = json_field("Code")
+    client_nonce: str = json_field("ClientNonce")
+
+
 class ACLPolicy(Model):
     """An object of `acl.token` and other operations."""
 
@@ -300,6 +318,12 @@ class PolicyTemplateInfo(Model):
     schema: str = json_field("Schema")
     template: str = json_field("Template")
     description: str = json_field("Description")
+
+
+class SignInAddress(Model):
+    """An object of `acl.oidc_auth_url`."""
+
+    auth_url: str = json_field("AuthURL")
 
 
 class TokenPermissions(Model):

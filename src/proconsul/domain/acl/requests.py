@@ -318,6 +318,38 @@ class ACLLogoutRequest(_Write, frozen=True, gc=False):
     """Logs out the token of this request."""
 
 
+class ACLBranchLogoutRequest(_Write, frozen=True, gc=False):
+    """Logs out a token that was issued through the branch which sends this."""
+
+    accessor_id: str = ""
+
+
+class ACLOIDCAuthURLParams(GoStruct, frozen=True, gc=False):
+    """The beginning of a sign-in at an OpenID provider."""
+
+    auth_method: str = ""
+    redirect_uri: str = field(default="", name="RedirectURI")
+    client_nonce: str = ""
+    meta: dict[str, str] | None = None
+
+
+class ACLOIDCAuthURLRequest(DCSpecificRequest, frozen=True, gc=False):
+    auth: ACLOIDCAuthURLParams = ACLOIDCAuthURLParams()
+
+
+class ACLOIDCCallbackParams(GoStruct, frozen=True, gc=False):
+    """The state and the code with which the provider has sent a person back."""
+
+    auth_method: str = ""
+    state: str = ""
+    code: str = ""
+    client_nonce: str = ""
+
+
+class ACLOIDCCallbackRequest(_Write, frozen=True, gc=False):
+    auth: ACLOIDCCallbackParams = ACLOIDCCallbackParams()
+
+
 # --- replication, and the API before Consul 1.4
 
 

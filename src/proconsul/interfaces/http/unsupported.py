@@ -41,7 +41,6 @@ _NOT_FOUND = {
     "/v1/operator/license": enterprise("Licenses"),
     "/v1/operator/audit-hash": "The audit log has no hashes, because it contains no request bodies",
     "/v1/operator/utilization": enterprise("Utilization reports"),
-    "/v1/acl/oidc/": enterprise("OIDC logins in a browser"),
 }
 """These answer 404, by which programs recognise the community edition."""
 

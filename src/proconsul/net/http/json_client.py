@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -18,6 +19,7 @@ T = TypeVar("T")
 
 TIMEOUT_S = 10.0
 REDIRECTS_MAX = 10
+_FORM = "application/x-www-form-urlencoded"
 
 
 class RemoteApiError(ProconsulError):
@@ -52,24 +54,27 @@ async def call_json(
     result: type[T],
     tls: ssl.SSLContext | None = None,
     headers: Mapping[str, str] | None = None,
-    body: object = None,
+    body: Any = None,
     *,
     method: str = "",
     server_name: str = "",
     trusts_redirects: bool = False,
+    is_form: bool = False,
 ) -> T:
     """Sends a GET, or a POST if there is a `body`, and decodes the response. Raises `RemoteApiError`.
 
     Without `tls`, the system's authorities are trusted. Headers and bodies may be secret, so requests with
-    them are repeated at another URL only if the caller `trusts_redirects`.
+    them are repeated at another URL only if the caller `trusts_redirects`. The body is JSON, or with
+    `is_form` a mapping that is sent as an HTML form.
     """
     shown = "invalid URL"
     follows = trusts_redirects or (not headers and body is None)
     method = method or ("GET" if body is None else "POST")
     fields = {name: [value] for name, value in {"Accept": "*/*", **(headers or {})}.items()}
-    chunks = [] if body is None else [msgspec.json.encode(body)]
-    if chunks:
-        fields["Content-Type"] = ["application/json"]
+    chunks = []
+    if body is not None:
+        chunks = [urlencode(body).encode() if is_form else msgspec.json.encode(body)]
+        fields["Content-Type"] = [_FORM if is_form else "application/json"]
     try:
         async with asyncio.timeout(TIMEOUT_S):
             referrer = ""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.legacy import ACL
 from proconsul.rpc import urgency
-from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Method, Owner, write
+from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, BranchAccess, Method, Owner, Routing, write
 
 # fmt: off
 # For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
@@ -63,6 +64,14 @@ ACL_LOGIN = write("ACL.Login", r.ACLLoginRequest, t.ACLToken,
     owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login",
     is_urgent=urgency.logs_pod_in)
 ACL_LOGOUT = write("ACL.Logout", r.ACLLogoutRequest, bool, owner=Owner.PRIMARY, timer="consul.acl.logout")
+ACL_OIDC_AUTH_URL = Method("ACL.OIDCAuthURL", r.ACLOIDCAuthURLRequest, str, Routing.PRIMARY,
+    capability=Capability.SIGN_INS, is_synchronous=False,
+    branch=BranchAccess("Learns the address at which people sign in.", is_public=True))
+ACL_OIDC_CALLBACK = write("ACL.OIDCCallback", r.ACLOIDCCallbackRequest, t.ACLToken, Routing.PRIMARY,
+    owner=Owner.PRIMARY, is_fenced=False, awaits_recovery=True, capability=Capability.SIGN_INS,
+    branch=BranchAccess("Gets its own copy of the token of a person who signs in there.", is_public=True))
+ACL_BRANCH_LOGOUT = write("ACL.BranchLogout", r.ACLBranchLogoutRequest, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY, branch=BranchAccess("Deletes the token of a person who has signed in there."))
 # Not a read, because only the leader replicates. A stale response would be wrong.
 ACL_REPLICATION_STATUS = write("ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus,
     owner=Owner.DATACENTER, is_routine=True, is_protected=False)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl import bindings
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl import bindings, oidc
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import DomainError
@@ -28,11 +29,17 @@ class AuthMethods:
 
     async def read(self, request: r.ACLAuthMethodGetRequest, call: Call) -> r.ACLAuthMethodResponse:
         call.authorizer.require("acl:read")
+
+        def build(found: t.ACLAuthMethod | None) -> r.ACLAuthMethodResponse:
+            if found and not call.authorizer.acl_write():
+                found = oidc.without_client_secret(found)
+            return r.ACLAuthMethodResponse(auth_method=found)
+
         return await read(
             self._context,
             request,
             lambda: self._rows.by_name(AUTH_METHODS, request.auth_method_name),
-            lambda found: r.ACLAuthMethodResponse(auth_method=found),
+            build,
             until_changed=True,
         )
 
@@ -75,8 +82,14 @@ class AuthMethods:
             raise RequestError(
                 "Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
             )
-        self._check_token_settings(method)
         existing = self._rows.by_name(AUTH_METHODS, method.name).value or method
+        if existing.type == oidc.TYPE:
+            # Another server would show the client secret to `acl:read`, and as leader sign nobody in.
+            refuse(
+                self._context.raft_servers().refusal(Capability.SIGN_INS, "cannot sign people in")
+            )
+            method = oidc.with_defaults(method)
+        self._check_token_settings(method)
         if method.type not in ("", existing.type):
             raise RequestError("the Type field of an Auth Method is immutable")
         # Tokens refer to the name in its exact spelling, and must be found when the method is deleted.

@@ -22,6 +22,7 @@ from proconsul.server.acl import (
     machine_tokens,
     policies,
     roles,
+    sign_ins,
     tokens,
 )
 from proconsul.server.acl.system import AclSystem
@@ -37,7 +38,17 @@ async def _authorize(  # noqa: ASYNC124 - as all handlers
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    modules = (bootstrap, tokens, policies, roles, auth_methods, binding_rules, logins, legacy)
+    modules = (
+        bootstrap,
+        tokens,
+        policies,
+        roles,
+        auth_methods,
+        binding_rules,
+        logins,
+        sign_ins,
+        legacy,
+    )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
         Endpoint(methods.ACL_AUTHORIZE, Cost.ROWS, _authorize, system.check),

@@ -53,26 +53,33 @@ class Logins:
             raise RequestError("Invalid Login request: Missing auth parameters")
         if request.token:
             raise RequestError("do not provide a token when logging in")
-        method = self._method(auth.auth_method)
+        method = self.method(auth.auth_method)
         validator = await self._system.validators.get(method)
         identity = await validator.verify(auth.bearer_token, self._context.unix_ns() / 1e9)
         async with self._context.shared_writes.admit():
-            rules = await self._matching_rules(method, identity)
-            token = await self._with_capitals(await self._bind(rules, identity), rules, identity)
-            if not self._method(method.name).is_same(method):
-                raise RequestError("the auth method was changed during the login: log in again")
-            if not has_links(token):
-                raise NoBindingError(
-                    f"of the auth method {method.name} grants anything to this identity"
-                )
             token = replace(
-                token,
-                name=self._token_name(method, identity) or UNSET,
-                description=_description(auth.meta),
-                local=not method.is_global,
-                expiration_ttl_ns=method.max_token_ttl_ns,
+                await self.granted(method, identity), description=_description(auth.meta)
             )
             return await Tokens(self._system).issue(token, method.name)
+
+    async def granted(
+        self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity
+    ) -> t.ACLToken:
+        """Returns the token that the binding rules give to an identity. It is not stored yet."""
+        rules = await self._matching_rules(method, identity)
+        token = await self._with_capitals(await self._bind(rules, identity), rules, identity)
+        if not self.method(method.name).is_same(method):
+            raise RequestError("the auth method was changed during the login: log in again")
+        if not has_links(token):
+            raise NoBindingError(
+                f"of the auth method {method.name} grants anything to this identity"
+            )
+        return replace(
+            token,
+            name=self._token_name(method, identity) or UNSET,
+            local=not method.is_global,
+            expiration_ttl_ns=method.max_token_ttl_ns,
+        )
 
     def _token_name(self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity) -> str:
         """Returns "" and logs why if the token cannot have its name, which is no reason to fail a login."""
@@ -85,7 +92,7 @@ class Logins:
             log.warning("A token of the auth method %s gets no name: %s", method.name, error)
             return ""
 
-    def _method(self, name: str) -> t.ACLAuthMethod:
+    def method(self, name: str) -> t.ACLAuthMethod:
         """Returns an auth method that can issue tokens here and now."""
         here = self._context.datacenter
         primary = self._system.primary_datacenter
@@ -200,6 +207,9 @@ class Logins:
 
     async def logout(self, request: r.ACLLogoutRequest, _call: Call) -> bool:
         token = self._rows.token_by_secret(request.token).value
+        if self._context.is_branch and token and not token.local:  # the primary lacks this secret
+            by_accessor = r.ACLBranchLogoutRequest(accessor_id=token.accessor_id)
+            return await self._system.call_primary(methods.ACL_BRANCH_LOGOUT, by_accessor)
         if not self._system.is_primary and not (token and token.local):  # it may not be copied yet
             return await self._system.call_primary(methods.ACL_LOGOUT, request)
         if token is None:

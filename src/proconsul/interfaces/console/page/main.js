@@ -9,7 +9,7 @@ import { overlays, showDialog } from "./parts/dialog.js";
 import { icon, status } from "./parts/icons.js";
 import { isDeciding, mayOpen } from "./parts/permissions.js";
 import { agentFeed } from "./parts/reads.js";
-import { account, askForTokenOnce } from "./parts/sign-in.js";
+import { account, askForTokenOnce, finishSignIn } from "./parts/sign-in.js";
 import { answered, statePage } from "./parts/states.js";
 import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
@@ -222,4 +222,4 @@ addEventListener("hashchange", () => {
   focusScreen();
 });
 setInterval(redraw, 1000); // Ages change without an event.
-keepDrawing(draw);
+finishSignIn().then(() => keepDrawing(draw));

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
@@ -22,8 +24,13 @@ from proconsul.interfaces.http.errors import HttpError, decode_errors, refused
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.acl import SignInAddress
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.util.errors import ProconsulError
+
+ARRIVAL_S = 5.0
+"""How long a sign-in waits for its token to be replicated to this datacenter."""
 
 
 async def login(api: HttpApi, req: ApiRequest) -> Response:
@@ -32,6 +39,37 @@ async def login(api: HttpApi, req: ApiRequest) -> Response:
         auth = await api.decode(partial(decode_json, type_=r.ACLLoginParams), req.request.body)
     request = r.ACLLoginRequest(datacenter=api.datacenter(req), auth=auth)
     stored = await api.agent.rpc(methods.ACL_LOGIN, request)
+    return api.json(req, json_view(stored))
+
+
+async def oidc_auth_url(api: HttpApi, req: ApiRequest) -> Response:
+    """Begins a sign-in, and returns the provider's address."""
+    with decode_errors("Bad request: Failed to decode request body"):
+        auth = await api.decode(
+            partial(decode_json, type_=r.ACLOIDCAuthURLParams), req.request.body
+        )
+    request = r.ACLOIDCAuthURLRequest(datacenter=api.config.identity.datacenter, auth=auth)
+    url = await api.agent.rpc(methods.ACL_OIDC_AUTH_URL, request)
+    return api.json(req, json_view(SignInAddress(url)))
+
+
+async def oidc_callback(api: HttpApi, req: ApiRequest) -> Response:
+    """Exchanges the provider's code for a token, and returns it."""
+    with decode_errors("Bad request: Failed to decode request body"):
+        auth = await api.decode(
+            partial(decode_json, type_=r.ACLOIDCCallbackParams), req.request.body
+        )
+    here = api.config.identity.datacenter
+    request = r.ACLOIDCCallbackRequest(datacenter=here, auth=auth)
+    stored = await api.agent.rpc(methods.ACL_OIDC_CALLBACK, request)
+    # The caller uses the token at once, and agents remember for a while that a token was unknown.
+    read = r.ACLTokenGetRequest(
+        datacenter=here, token_id=stored.secret_id, token_id_type=t.ID_SECRET
+    )
+    with suppress(TimeoutError, ProconsulError):
+        async with asyncio.timeout(ARRIVAL_S):
+            while not (await api.agent.rpc(methods.ACL_TOKEN_READ, read)).token:  # noqa: ASYNC110 - remote
+                await asyncio.sleep(0.1)
     return api.json(req, json_view(stored))
 
 

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, ACLAuthorizationResponse
-from proconsul.domain.acl.requests import ACLLoginParams, ACLReplicationStatus
+from proconsul.domain.acl.requests import (
+    ACLLoginParams,
+    ACLOIDCAuthURLParams,
+    ACLOIDCCallbackParams,
+    ACLReplicationStatus,
+)
 from proconsul.domain.acl.types import (
     ACLAuthMethod,
     ACLAuthMethodListStub,
@@ -19,7 +24,7 @@ from proconsul.interfaces.http.operation import (
     Supports,
     Trait,
 )
-from proconsul.interfaces.http.shapes.acl import TokenPermissions
+from proconsul.interfaces.http.shapes.acl import SignInAddress, TokenPermissions
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -38,6 +43,40 @@ OPERATIONS = (
         body=ACLLoginParams,
         returns=ACLToken,
         example_body='{"AuthMethod": "ci", "BearerToken": "$JWT", "Meta": {"job": "42"}}',
+    ),
+    ApiOperation(
+        id="acl.oidc_auth_url",
+        route="POST /v1/acl/oidc/auth-url",
+        handler=logins.oidc_auth_url,
+        cost=Cost.POINT,
+        description=(
+            "Begins a [sign-in](../how-to/sign-in.md), and returns the provider's address. The "
+            "primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`. "
+            "Send a random `ClientNonce`, without which a stolen code can be used. `Meta` is refused."
+        ),
+        needs=[],
+        traits=Trait.NEEDS_ACLS,
+        body=ACLOIDCAuthURLParams,
+        returns=SignInAddress,
+        example_body=(
+            '{"AuthMethod": "staff", "RedirectURI": "http://localhost:8550/oidc/callback", '
+            '"ClientNonce": "hJ3x9QvTz0"}'
+        ),
+    ),
+    ApiOperation(
+        id="acl.oidc_callback",
+        route="POST /v1/acl/oidc/callback",
+        handler=logins.oidc_callback,
+        cost=Cost.WRITE,
+        description=(
+            "Exchanges the provider's code for a person's token, and returns it. In a branch, the "
+            "secret works only there. A refused sign-in gets 403 with the reason."
+        ),
+        needs=[],
+        traits=Trait.NEEDS_ACLS,
+        body=ACLOIDCCallbackParams,
+        returns=ACLToken,
+        example_body='{"AuthMethod": "staff", "State": "...", "Code": "...", "ClientNonce": "hJ3x9QvTz0"}',
     ),
     ApiOperation(
         id="acl.logout",
@@ -82,7 +121,7 @@ OPERATIONS = (
         route="GET /v1/acl/auth-method/:method",
         handler=logins.auth_method,
         cost=Cost.POINT,
-        description="Returns an auth method, or 404.",
+        description="Returns an auth method, or 404. `OIDCClientSecret` is hidden without `acl:write`.",
         needs=["acl:read"],
         supports=Supports.READ_OPTIONS,
         traits=Trait.NEEDS_ACLS,

@@ -29,6 +29,12 @@ class ExpandedToken(ACLToken, kw_only=True, frozen=True):
     resolved_by_agent: str
 
 
+class SignInAddress(GoStruct, frozen=True):
+    """The address at which a person signs in."""
+
+    auth_url: str
+
+
 class PolicyTemplateInfo(GoStruct, frozen=True):
     """A built-in template for policies."""
 

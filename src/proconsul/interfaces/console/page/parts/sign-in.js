@@ -5,12 +5,15 @@ import { relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
 import { button, textField } from "./controls.js";
-import { openDialog } from "./dialog.js";
+import { explained, openDialog } from "./dialog.js";
 import { icon } from "./icons.js";
+import { notice, prose } from "./layout.js";
 import { ownTokenFeed } from "./reads.js";
 
 /** Set if this tab got its token by a login. Only then does signing out delete the token. */
 const LOGIN_ITEM = "proconsul.login";
+/** Set while this tab is at the identity provider. It has the nonce, without which the code is useless. */
+const PENDING_ITEM = "proconsul.sign-in";
 
 /** Asks for a token if ACLs are enabled and this tab has not asked before. */
 export function askForTokenOnce() {
@@ -25,6 +28,7 @@ export function askForToken() {
     title: "Sign in with a token",
     verb: "Sign in",
     content: () => html`
+      <p>${button("Sign in with your provider", () => leaveForProvider("").catch(askForProvider))}</p>
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
       <p>After <code>proconsul setup</code>, the first server has a token in <code>/etc/proconsul/tokens/management</code>.
         If it is lost, run <code>proconsul acl recover</code> on a server.
@@ -50,6 +54,53 @@ function askForJwt() {
       return "Signed in.";
     },
   });
+}
+
+/**
+ * Says why a sign-in has failed, and offers another attempt.
+ * @param {unknown} error
+ */
+function askForProvider(error) {
+  openDialog({
+    title: "Sign in with your provider",
+    verb: "Try again",
+    content: () => html`
+      ${notice("bad", prose(explained(error)))}
+      ${textField("Auth method", "AuthMethod", "", { hint: "Needed only if there are several" })}`,
+    submit: ({ AuthMethod }) => leaveForProvider(AuthMethod).then(() => ""),
+  });
+}
+
+/** @param {string} AuthMethod It may be "" if only one has the type oidc. */
+async function leaveForProvider(AuthMethod) {
+  const ClientNonce = crypto.getRandomValues(new Uint32Array(8)).join("-");
+  const body = JSON.stringify({ AuthMethod, ClientNonce, RedirectURI: location.origin + location.pathname });
+  const { text } = await request("POST", "acl/oidc/auth-url", {}, { body, token: "" });
+  const url = new URL(JSON.parse(text).AuthURL);
+  if (!/^https?:$/.test(url.protocol)) throw new Error("The provider's address is not an HTTP URL.");
+  const pending = { AuthMethod, ClientNonce, State: url.searchParams.get("state"), screen: location.hash };
+  sessionStorage.setItem(PENDING_ITEM, JSON.stringify(pending));
+  location.assign(url);
+}
+
+/** Gets the token if the provider has sent this tab back. A link with a stranger's code does nothing. */
+export async function finishSignIn() {
+  const returned = new URLSearchParams(location.search);
+  if (!returned.has("state")) return;
+  const { screen = "", ...pending } = JSON.parse(sessionStorage.getItem(PENDING_ITEM) ?? "{}");
+  history.replaceState(null, "", location.pathname + screen);
+  if (returned.get("state") !== pending.State) return;
+  sessionStorage.removeItem(PENDING_ITEM);
+  try {
+    const Code = returned.get("code");
+    if (!Code) throw new Error(`The provider has refused the sign-in: ${returned.get("error")}`);
+    const body = JSON.stringify({ ...pending, Code });
+    const { text } = await request("POST", "acl/oidc/callback", {}, { body, token: "" });
+    sessionStorage.setItem(LOGIN_ITEM, "yes");
+    storeToken(JSON.parse(text).SecretID);
+  } catch (error) {
+    askForProvider(error);
+  }
 }
 
 async function signOut() {

@@ -83,7 +83,7 @@ function methodCards(method, dc) {
  * @param {Partial<AuthMethod>} method
  */
 function configText(method) {
-  return JSON.stringify(method.Config, (key, value) => (/^service_?account_?jwt$/i.test(key) ? HIDDEN : value), 2);
+  return JSON.stringify(method.Config, (key, value) => (/^(service_?account_?jwt|oidc_?client_?secret)$/i.test(key) ? HIDDEN : value), 2);
 }
 
 /**
@@ -96,7 +96,7 @@ function editMethod(method, dc) {
     rights: ACL_WRITE,
     content: () => [
       !method.Name && textField("Name", "Name", "", { required: true }),
-      !method.Name && selectField("Type", "Type", ["jwt", "kubernetes"]),
+      !method.Name && selectField("Type", "Type", ["jwt", "kubernetes", "oidc"]),
       textField("Description", "Description", method.Description),
       selectField(
         "Tokens are valid in",
@@ -107,12 +107,13 @@ function editMethod(method, dc) {
         ],
         method.TokenLocality,
       ),
-      textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, { hint: "Never, or a duration such as 8h" }),
+      textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, { hint: "Such as 8h. The default is never, and 12h for oidc" }),
       codeField("Configuration", "Config", configText(method), 8),
     ],
     async submit(fields) {
       const Config = JSON.parse(fields.Config, (key, value) => (value === HIDDEN ? method.Config?.[key] : value));
       const changed = { ...method, ...fields, Config, MaxTokenTTL: fields.MaxTokenTTL || undefined };
+      if (changed.Type === "oidc") changed.TokenLocality = "global"; // The tokens of people always are.
       const name = method.Name ?? fields.Name;
       const endpoint = path`acl/auth-method/${name}`;
       if (method.Name) await update(endpoint, method, changed, { dc });

@@ -1,0 +1,134 @@
+"""The RPCs by which people sign in at an OpenID provider (ADR 96). The primary serves them for all sites.
+
+A branch sees every request that it forwards. So it gets only its own copy of the token, whose derived secret
+works nowhere else, and it can log out only those tokens that were issued through it.
+"""
+
+from __future__ import annotations
+
+import uuid
+from typing import TYPE_CHECKING, cast
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl import oidc, people
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.branch_secrets import derive_secret
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.log.messages import MessageType
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.branch_view import BranchAcls
+from proconsul.server.acl.logins import Logins
+from proconsul.server.acl.system import AclSystem
+from proconsul.server.acl.tokens import Tokens
+from proconsul.server.reads import RequestError
+from proconsul.state.table import AUTH_METHODS
+
+if TYPE_CHECKING:
+    from proconsul.acl.auth.oidc_validator import OidcValidator
+
+
+class SignIns:
+    def __init__(self, system: AclSystem) -> None:
+        self._system = system
+        self._context = system.context
+        self._rows = system.rows
+        self._logins = Logins(system)
+
+    async def auth_url(self, request: r.ACLOIDCAuthURLRequest, call: Call) -> str:
+        auth = request.auth
+        if auth.meta:
+            raise RequestError(
+                "Meta is not supported, because the token's description names the person"
+            )
+        method, validator = await self._method(auth.auth_method)
+        origin = oidc.SignInOrigin(method.name, auth.client_nonce, call.branch)
+        return await validator.auth_url(origin, auth.redirect_uri, self._context.unix_ns() / 1e9)
+
+    async def callback(self, request: r.ACLOIDCCallbackRequest, call: Call) -> t.ACLToken:
+        auth = request.auth
+        method, validator = await self._method(auth.auth_method)
+        origin = oidc.SignInOrigin(method.name, auth.client_nonce, call.branch)
+        now_s = self._context.unix_ns() / 1e9
+        name, identity = await validator.finish(origin, auth.state, auth.code, now_s)
+        async with self._context.shared_writes.admit():
+            secret = str(uuid.uuid4())
+            token = replace(
+                await self._logins.granted(method, identity),
+                accessor_id=_accessor_id(secret, call.branch),
+                secret_id=secret,
+                description=people.description_of(name),
+                expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
+            )
+            self._as_seen_from(call.branch, token)  # otherwise, nobody would get the stored token
+            return self._as_seen_from(
+                call.branch, await Tokens(self._system).issue(token, method.name)
+            )
+
+    async def logout_for_branch(self, request: r.ACLBranchLogoutRequest, call: Call) -> bool:
+        token = self._rows.token_by_accessor(request.accessor_id).value if call.branch else None
+        if token is None:
+            raise AclNotFoundError
+        if token.accessor_id != _accessor_id(token.secret_id, call.branch):
+            raise PermissionDeniedError(
+                f"this token is not from a sign-in at {call.branch}: log out where you logged in"
+            )
+        command = r.ACLTokenBatchDeleteRequest([token.accessor_id])
+        await self._system.write(MessageType.ACL_TOKEN_DELETE, command, "token", token.secret_id)
+        return True
+
+    async def _method(self, name: str) -> tuple[t.ACLAuthMethod, OidcValidator]:
+        """Returns an `oidc` method and its validator. An empty name means the only such method."""
+        if not name:
+            query = self._rows.all(AUTH_METHODS, lambda row: row.type == oidc.TYPE)
+            names = [row.name for row in (await run_steps(query)).value]
+            if not names:
+                raise RequestError(
+                    f"{self._context.datacenter} has no auth method of the type oidc"
+                )
+            if len(names) > 1:
+                raise RequestError(f"name one of these auth methods: {', '.join(names)}")
+            name = names[0]
+        method = self._logins.method(name)
+        if method.type != oidc.TYPE or not method.is_global:
+            raise RequestError(
+                f"the auth method {method.name} is not a global one of the type oidc"
+            )
+        return method, cast("OidcValidator", await self._system.validators.get(method))
+
+    def _as_seen_from(self, branch: str, token: t.ACLToken) -> t.ACLToken:
+        if not branch:
+            return token
+        copy = BranchAcls(self._rows, self._context.membership.ledger, branch).token(token)
+        if copy is None:
+            raise PermissionDeniedError(f"the roles of this person grant nothing in {branch}")
+        return copy
+
+
+def _accessor_id(secret: str, branch: str) -> str:
+    """Ties a token to the site of its sign-in, without a field that older servers would lose.
+
+    No datacenter's name has a space, so the result is not the secret of any branch's copy.
+    """
+    return derive_secret(secret, f"sign-in at {branch}", 0)
+
+
+def endpoints(system: AclSystem) -> list[Endpoint]:
+    sign_ins = SignIns(system)
+    check = system.check
+    return [
+        Endpoint(methods.ACL_OIDC_AUTH_URL, Cost.ROWS, sign_ins.auth_url, check, needs_token=False),
+        Endpoint(
+            methods.ACL_OIDC_CALLBACK, Cost.WRITE, sign_ins.callback, check, needs_token=False
+        ),
+        Endpoint(
+            methods.ACL_BRANCH_LOGOUT,
+            Cost.WRITE,
+            sign_ins.logout_for_branch,
+            check,
+            needs_token=False,
+        ),
+    ]

@@ -1,0 +1,186 @@
+"""A person signs in at a real Vault: in the console, and by `login` with and without a local browser."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import pytest
+from playwright.sync_api import Browser, Page
+
+from proconsul.dev.ports import free_port
+from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
+from tests.e2e.console_browser import chromium, tab
+from tests.support import peers
+from tests.support.vault_support import Vault
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+
+EMAIL = """{"email": {{identity.entity.metadata.email}},
+"email_verified": {{identity.entity.metadata.verified}}, "groups": {{identity.entity.groups.names}}}"""
+
+
+class Site(NamedTuple):
+    url: str
+    api: Api
+    vault: Vault
+    callback: str
+    """The address at which `login` listens."""
+
+
+def configure_vault(vault: Vault, redirects: list[str]) -> dict[str, Any]:
+    """Adds Ada, and Eve with an unverified address. Returns the configuration of the auth method."""
+    vault.call("sys/auth/userpass", type="userpass")
+    mount = vault.call("sys/auth")["data"]["userpass/"]["accessor"]
+    members = []
+    for name, verified in (("ada", "true"), ("eve", "false")):
+        vault.call(f"auth/userpass/users/{name}", password="password")
+        metadata = {"email": "ada@example.com", "verified": verified}
+        entity = vault.call("identity/entity", name=name, metadata=metadata)["data"]["id"]
+        vault.call("identity/entity-alias", name=name, canonical_id=entity, mount_accessor=mount)
+        members.append(entity)
+    vault.call("identity/group", name="ops", member_entity_ids=members)
+    vault.call("identity/oidc/scope/email", template=EMAIL)
+    vault.call("identity/oidc/client/mesh", redirect_uris=redirects, assignments=["allow_all"])
+    vault.call("identity/oidc/provider/staff", allowed_client_ids="*", scopes_supported="email")
+    client = vault.call("identity/oidc/client/mesh")["data"]
+    return {
+        "OIDCDiscoveryURL": f"{vault.address}/v1/identity/oidc/provider/staff",
+        "OIDCDiscoveryCACert": Path(vault.files.ca).read_text(),
+        "OIDCClientID": client["client_id"],
+        "OIDCClientSecret": client["client_secret"],
+        "AllowedRedirectURIs": redirects,
+        "ListClaimMappings": {"groups": "groups"},
+    }
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    peers.chromium()
+    spec = WorldSpec((DatacenterSpec("hub"),), acl=AclSpec(), agent_config={"ui": True})
+    vault = Vault(tmp_path_factory.mktemp("oidc") / "vault")
+    with vault.running(ui=True), running_world(spec) as world:
+        url = world.url(world.servers()[0])
+        api = world.api(world.servers()[0], 60.0)
+        callback = f"127.0.0.1:{free_port()}"
+        config = configure_vault(vault, [f"{url}/ui/", f"http://{callback}/oidc/callback"])
+        api.put("/v1/acl/auth-method", {"Name": "staff", "Type": "oidc", "Config": config})
+        api.put("/v1/acl/policy", {"Name": "ops", "Rules": 'key_prefix "" { policy = "write" }'})
+        api.put("/v1/acl/role", {"Name": "ops", "Policies": [{"Name": "ops"}]})
+        rule = {"Selector": "ops in list.groups", "BindType": "role", "BindName": "ops"}
+        api.put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
+        yield Site(url, api, vault, callback)
+
+
+@pytest.fixture(scope="module")
+def browser(site: Site) -> Iterator[Browser]:
+    with chromium() as running:
+        yield running
+
+
+def sign_in_at_vault(page: Page, name: str) -> None:
+    page.locator("select").select_option("userpass")
+    page.locator("input[name=username]").fill(name)
+    page.locator("input[name=password]").fill("password")
+    page.get_by_role("button", name=re.compile("sign in", re.IGNORECASE)).click()
+
+
+@contextmanager
+def command(site: Site, home: Path, line: str) -> Iterator[subprocess.Popen[str]]:
+    """Starts a command in a terminal without a display, and without any token."""
+    variables = {"PATH": os.environ["PATH"], "HOME": str(home), "CONSUL_HTTP_ADDR": site.url}
+    argv = [sys.executable, "-m", "proconsul", *line.split()]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        argv, env=variables, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def output(site: Site, home: Path, line: str) -> str:
+    with command(site, home, line) as process:
+        return process.communicate()[0]
+
+
+def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
+    with tab(browser, site.url, ignore_https_errors=True) as console:
+        console.visit("keys")
+        console.press("Sign in with your provider")
+        sign_in_at_vault(console.page, "ada")
+        console.shows("person ada@example.com")
+        assert console.page.url == f"{site.url}/ui/#/keys"
+        with console.page.expect_event("load"):
+            console.press("Sign out")
+    assert not site.api.get("/v1/acl/tokens", authmethod="staff")
+
+
+def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> None:
+    with tab(browser, site.url, ignore_https_errors=True) as console:
+        console.visit("keys")
+        console.press("Sign in with your provider")
+        sign_in_at_vault(console.page, "eve")
+        console.shows("has not verified the email address")
+
+
+@pytest.mark.parametrize("is_local", [True, False], ids=["local browser", "pasted address"])
+def test_later_commands_find_the_token_of_login(
+    site: Site, browser: Browser, tmp_path: Path, is_local: bool
+) -> None:
+    line = f"login -type=oidc -oidc-callback-listen-addr {site.callback}"
+    with command(site, tmp_path, line) as login:
+        url = next(text.strip() for text in login.stdout if "https://" in text)
+        if is_local:
+            with tab(browser, site.url, ignore_https_errors=True) as window:
+                window.page.goto(url)
+                sign_in_at_vault(window.page, "ada")
+                window.shows("Return to your terminal")
+        else:
+            state, code = authorize(site.vault, url)
+            login.stdin.write(f"http://{site.callback}/oidc/callback?code={code}&state={state}\n")
+            login.stdin.flush()
+        assert "Signed in as the person ada@example.com" in login.stdout.read()
+        assert login.wait() == 0
+    assert "Success" in output(site, tmp_path, "kv put price 119")
+    assert "Permission denied" in output(site, tmp_path, "acl policy create -name mine")
+    assert output(site, tmp_path, "logout") == ""
+    assert "Success" not in output(site, tmp_path, "kv put price 1")
+    assert not site.api.get("/v1/acl/tokens", authmethod="staff")
+
+
+def authorize(vault: Vault, auth_url: str) -> tuple[str, str]:
+    """Does what Vault's page does in Ada's browser on another machine. Returns the state and the code."""
+    root = vault.token
+    vault.token = vault.call("auth/userpass/login/ada", password="password")["auth"]["client_token"]
+    try:
+        found = vault.call(f"identity/oidc/provider/staff/authorize?{urlsplit(auth_url).query}")
+    finally:
+        vault.token = root
+    return found["state"], found["code"]
+
+
+def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: Site) -> None:
+    def post(step: str, **body: str) -> tuple[int, Any]:
+        status, _, text = site.api.request(
+            "POST", f"/v1/acl/oidc/{step}", json.dumps(body).encode()
+        )
+        return status, json.loads(text) if status == 200 else text
+
+    assert post("auth-url", RedirectURI="https://evil.example/")[0] == 403
+    state, code = authorize(
+        site.vault, post("auth-url", RedirectURI=f"{site.url}/ui/")[1]["AuthURL"]
+    )
+    status, token = post("callback", State=state, Code=code)
+    assert status == 200
+    assert post("callback", State=state, Code=code)[0] == 403
+    site.api.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
