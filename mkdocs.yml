@@ -98,6 +98,7 @@ nav:
           - Run it in containers: how-to/containers.md
           - Run it on Kubernetes: how-to/kubernetes.md
           - Give read-only access: how-to/read-only-access.md
+          - Let people sign in: how-to/sign-in.md
           - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:

@@ -38,6 +38,8 @@ REFUSED_FOR_ANOTHER_REASON = {
     "DELETE /v1/operator/machines/services": "was not granted",
     "POST /v1/peering/establish": "server addresses value is empty",
     "PUT /v1/internal/machine-tokens": "must be a claim",
+    "POST /v1/acl/oidc/auth-url": 'auth method "staff" not found',
+    "POST /v1/acl/oidc/callback": 'auth method "staff" not found',
 }
 """These cannot succeed in this small world. The error shows that the request has passed the ACLs."""
 LEAVE = "PUT /v1/agent/leave"

@@ -101,7 +101,7 @@ UNLIKE = (
     ),
     (
         ("PUT", "/v1/acl/auth-method", '{"Name": "m", "Type": "oidc"}'),
-        (500, "a feature of Consul Enterprise"),
+        (500, "'OIDCDiscoveryURL' must be set"),
         (500, "Invalid Auth Method"),
     ),
     (

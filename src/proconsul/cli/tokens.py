@@ -1,4 +1,4 @@
-"""Finds the token of a sign-in, or root's on a machine that `setup` has set up, and notices a missing token."""
+"""Finds the token of a sign-in, or root's on a machine that `setup` has made, and notices a missing token."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Sends a person to her provider, and gets the code with which it sends her back (RFC 8252, section 7.3).
 
 A browser on this machine brings the code to a port on loopback. A browser elsewhere cannot reach that port,
-so she pastes the address at which it has ended. The code is useless to anybody who lacks this command's nonce.
+so she pastes the address at which it has ended. The code is useless without this command's nonce.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
-from typing import override
 from urllib.parse import parse_qsl
+
+from typing_extensions import override
 
 from proconsul.cli.command import err
 from proconsul.domain.acl.oidc import SIGN_IN_S

@@ -133,7 +133,8 @@ def person_named_by(config: OidcConfig, claims: Mapping[str, Any]) -> str:
     """Returns the person's name. Raises `PermissionDeniedError` if the claims prove none.
 
     At many providers, users can type any address into their profile. So a name that looks like an address
-    must be the claim `email`, and `email_verified` must be true. That also holds if binding rules see `email`.
+    must be the claim `email`, and `email_verified` must be true. The latter also holds if binding rules
+    can see `email`.
 
     | Claim that names the person  | `email_verified` | Name              |
     |------------------------------|------------------|-------------------|

@@ -39,7 +39,7 @@ NOT_SHARED = {
     # The handover itself needs these.
     "Federation.Promote", "Federation.CatchUp",
     # These reach the fence only after their validation.
-    "ACL.Login", "Federation.Remove",
+    "ACL.Login", "ACL.OIDCCallback", "Federation.Remove",
 }  # fmt: skip
 SHARED_WRITES = [
     name

@@ -10,12 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.acl.auth import oidc_validator, pending_sign_in
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.acl import oidc
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.people import person_of
+from proconsul.domain.federation.promotion import HANDOVER, Handover
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
@@ -249,3 +253,24 @@ async def test_unsafe_methods_are_refused(provider: Provider, tmp_path: Path) ->
         provider.issuer.documents[DISCOVERY]["token_endpoint"] = "http://issuer.example/token"
         with pytest.raises(ProconsulError, match="must not lead to an http"):
             await staff.configure()
+
+
+async def test_no_method_is_written_beside_an_older_server(
+    provider: Provider, tmp_path: Path
+) -> None:
+    async with staff_at(provider, tmp_path) as staff:
+        consul = ServerMeta("s2", "s2", "dc1", ("127.0.0.1", 1), build="1.16.4")
+        for server in (consul, replace(consul, is_proconsul=True, announced=BASELINE.capabilities)):
+            staff.world.servers["dc1"].context.replicas.joining = server
+            with pytest.raises(ProconsulError, match="cannot sign people in"):
+                await staff.configure()
+
+
+async def test_no_token_is_issued_during_a_handover(provider: Provider, tmp_path: Path) -> None:
+    async with staff_at(provider, tmp_path) as staff:
+        context = staff.world.servers["dc1"].context
+        await context.update_record(
+            HANDOVER, lambda _: Handover("dc2", 1, context.unix_ns() + 30 * 10**9)
+        )
+        with pytest.raises(ProconsulError, match="dc2 is being promoted"):
+            await staff.sign_in()

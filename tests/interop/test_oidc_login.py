@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -17,8 +18,10 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from proconsul.dev.ports import free_port
-from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
 from tests.e2e.console_browser import chromium, tab
+from tests.interop.acl_support import call, call_json
+from tests.interop.agent_support import AgentProcess
+from tests.interop.login_support import secure_client
 from tests.support import peers
 from tests.support.vault_support import Vault
 
@@ -30,7 +33,7 @@ EMAIL = """{"email": {{identity.entity.metadata.email}},
 
 class Site(NamedTuple):
     url: str
-    api: Api
+    agent: AgentProcess
     vault: Vault
     callback: str
     """The address at which `login` listens."""
@@ -65,19 +68,19 @@ def configure_vault(vault: Vault, redirects: list[str]) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     peers.chromium()
-    spec = WorldSpec((DatacenterSpec("hub"),), acl=AclSpec(), agent_config={"ui": True})
-    vault = Vault(tmp_path_factory.mktemp("oidc") / "vault")
-    with vault.running(ui=True), running_world(spec) as world:
-        url = world.url(world.servers()[0])
-        api = world.api(world.servers()[0], 60.0)
+    home = tmp_path_factory.mktemp("oidc")
+    vault = Vault(home / "vault")
+    with vault.running(ui=True), secure_client(home, ui_config={"enabled": True}) as agent:
+        url = f"http://{agent.address}:8500"
+        put = partial(call_json, agent, "PUT")
         callback = f"127.0.0.1:{free_port()}"
         config = configure_vault(vault, [f"{url}/ui/", f"http://{callback}/oidc/callback"])
-        api.put("/v1/acl/auth-method", {"Name": "staff", "Type": "oidc", "Config": config})
-        api.put("/v1/acl/policy", {"Name": "ops", "Rules": 'key_prefix "" { policy = "write" }'})
-        api.put("/v1/acl/role", {"Name": "ops", "Policies": [{"Name": "ops"}]})
+        put("/v1/acl/auth-method", {"Name": "staff", "Type": "oidc", "Config": config})
+        put("/v1/acl/policy", {"Name": "ops", "Rules": 'key_prefix "" { policy = "write" }'})
+        put("/v1/acl/role", {"Name": "ops", "Policies": [{"Name": "ops"}]})
         rule = {"Selector": "ops in list.groups", "BindType": "role", "BindName": "ops"}
-        api.put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
-        yield Site(url, api, vault, callback)
+        put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
+        yield Site(url, agent, vault, callback)
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +125,7 @@ def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
         assert console.page.url == f"{site.url}/ui/#/keys"
         with console.page.expect_event("load"):
             console.press("Sign out")
-    assert not site.api.get("/v1/acl/tokens", authmethod="staff")
+    assert not call_json(site.agent, "GET", "/v1/acl/tokens?authmethod=staff")
 
 
 def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> None:
@@ -155,7 +158,7 @@ def test_later_commands_find_the_token_of_login(
     assert "Permission denied" in output(site, tmp_path, "acl policy create -name mine")
     assert output(site, tmp_path, "logout") == ""
     assert "Success" not in output(site, tmp_path, "kv put price 1")
-    assert not site.api.get("/v1/acl/tokens", authmethod="staff")
+    assert not call_json(site.agent, "GET", "/v1/acl/tokens?authmethod=staff")
 
 
 def authorize(vault: Vault, auth_url: str) -> tuple[str, str]:
@@ -171,9 +174,7 @@ def authorize(vault: Vault, auth_url: str) -> tuple[str, str]:
 
 def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: Site) -> None:
     def post(step: str, **body: str) -> tuple[int, Any]:
-        status, _, text = site.api.request(
-            "POST", f"/v1/acl/oidc/{step}", json.dumps(body).encode()
-        )
+        status, _, text = call(site.agent, "POST", f"/v1/acl/oidc/{step}", body, token="")
         return status, json.loads(text) if status == 200 else text
 
     assert post("auth-url", RedirectURI="https://evil.example/")[0] == 403
@@ -183,4 +184,4 @@ def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: Site) -> None:
     status, token = post("callback", State=state, Code=code)
     assert status == 200
     assert post("callback", State=state, Code=code)[0] == 403
-    site.api.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    call_json(site.agent, "POST", "/v1/acl/logout", token=token["SecretID"])
