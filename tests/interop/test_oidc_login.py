@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,7 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 from playwright.sync_api import Browser, Page
@@ -23,7 +22,8 @@ from tests.interop.acl_support import call, call_json
 from tests.interop.agent_support import AgentProcess
 from tests.interop.login_support import secure_client
 from tests.support import peers
-from tests.support.vault_support import Vault
+from tests.support.certs import TestAuthority
+from tests.support.vault_support import NAME, Vault
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 
@@ -70,6 +70,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     peers.chromium()
     home = tmp_path_factory.mktemp("oidc")
     vault = Vault(home / "vault")
+    vault.files = TestAuthority(vault.home).issue("provider", (NAME, "127.0.0.1"))
     with vault.running(ui=True), secure_client(home, ui_config={"enabled": True}) as agent:
         url = f"http://{agent.address}:8500"
         put = partial(call_json, agent, "PUT")
@@ -89,11 +90,23 @@ def browser(site: Site) -> Iterator[Browser]:
         yield running
 
 
-def sign_in_at_vault(page: Page, name: str) -> None:
-    page.locator("select").select_option("userpass")
-    page.locator("input[name=username]").fill(name)
-    page.locator("input[name=password]").fill("password")
-    page.get_by_role("button", name=re.compile("sign in", re.IGNORECASE)).click()
+def authorize(vault: Vault, auth_url: str, user: str = "ada") -> dict[str, str]:
+    """Makes the two calls of Vault's login page. Returns the state and the code."""
+    root = vault.token
+    session = vault.call(f"auth/userpass/login/{user}", password="password")
+    vault.token = session["auth"]["client_token"]
+    try:
+        return vault.call(f"identity/oidc/provider/staff/authorize?{urlsplit(auth_url).query}")
+    finally:
+        vault.token = root
+
+
+def sign_in_at_vault(vault: Vault, page: Page, user: str) -> None:
+    """Our build of Vault has only a placeholder for its login page, so this does the page's work there."""
+    page.wait_for_url(f"{vault.address}/**")
+    back = dict(parse_qsl(urlsplit(page.url).query))["redirect_uri"]
+    query = urlencode(authorize(vault, page.url, user))
+    page.evaluate("(url) => location.assign(url)", f"{back}?{query}")
 
 
 @contextmanager
@@ -120,7 +133,7 @@ def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
         console.press("Sign in with your provider")
-        sign_in_at_vault(console.page, "ada")
+        sign_in_at_vault(site.vault, console.page, "ada")
         console.shows("person ada@example.com")
         assert console.page.url == f"{site.url}/ui/#/keys"
         with console.page.expect_event("load"):
@@ -132,7 +145,7 @@ def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> Non
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
         console.press("Sign in with your provider")
-        sign_in_at_vault(console.page, "eve")
+        sign_in_at_vault(site.vault, console.page, "eve")
         console.shows("has not verified the email address")
 
 
@@ -146,11 +159,11 @@ def test_later_commands_find_the_token_of_login(
         if is_local:
             with tab(browser, site.url, ignore_https_errors=True) as window:
                 window.page.goto(url)
-                sign_in_at_vault(window.page, "ada")
+                sign_in_at_vault(site.vault, window.page, "ada")
                 window.shows("Return to your terminal")
         else:
-            state, code = authorize(site.vault, url)
-            login.stdin.write(f"http://{site.callback}/oidc/callback?code={code}&state={state}\n")
+            query = urlencode(authorize(site.vault, url))
+            login.stdin.write(f"http://{site.callback}/oidc/callback?{query}\n")
             login.stdin.flush()
         assert "Signed in as the person ada@example.com" in login.stdout.read()
         assert login.wait() == 0
@@ -161,27 +174,14 @@ def test_later_commands_find_the_token_of_login(
     assert not call_json(site.agent, "GET", "/v1/acl/tokens?authmethod=staff")
 
 
-def authorize(vault: Vault, auth_url: str) -> tuple[str, str]:
-    """Does what Vault's page does in Ada's browser on another machine. Returns the state and the code."""
-    root = vault.token
-    vault.token = vault.call("auth/userpass/login/ada", password="password")["auth"]["client_token"]
-    try:
-        found = vault.call(f"identity/oidc/provider/staff/authorize?{urlsplit(auth_url).query}")
-    finally:
-        vault.token = root
-    return found["state"], found["code"]
-
-
 def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: Site) -> None:
     def post(step: str, **body: str) -> tuple[int, Any]:
         status, _, text = call(site.agent, "POST", f"/v1/acl/oidc/{step}", body, token="")
         return status, json.loads(text) if status == 200 else text
 
     assert post("auth-url", RedirectURI="https://evil.example/")[0] == 403
-    state, code = authorize(
-        site.vault, post("auth-url", RedirectURI=f"{site.url}/ui/")[1]["AuthURL"]
-    )
-    status, token = post("callback", State=state, Code=code)
+    found = authorize(site.vault, post("auth-url", RedirectURI=f"{site.url}/ui/")[1]["AuthURL"])
+    status, token = post("callback", State=found["state"], Code=found["code"])
     assert status == 200
-    assert post("callback", State=state, Code=code)[0] == 403
+    assert post("callback", State=found["state"], Code=found["code"])[0] == 403
     call_json(site.agent, "POST", "/v1/acl/logout", token=token["SecretID"])

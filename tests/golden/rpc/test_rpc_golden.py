@@ -26,6 +26,9 @@ VECTORS = [
 ]
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
+    "ACL.BranchLogout",
+    "ACL.OIDCAuthURL",
+    "ACL.OIDCCallback",
     "Internal.FederationLinks",
     "Internal.FederationSurvey",
     "Federation.LastKnown",

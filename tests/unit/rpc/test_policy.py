@@ -102,7 +102,7 @@ def lacks_state(method: Method, sender: CallSender, state: ServerCondition) -> b
     if state.emptiness:
         return not (sender.is_this_process and name in {"ACL.BootstrapTokens", "Snapshot.Restore"})
     is_shared = method.is_fenced and name not in ENROLMENT and name != "Invitation.Revoke"
-    is_withheld = is_shared or name in {"Intention.Match", "Intention.Check"}
+    is_withheld = is_shared or name in {"Intention.Match", "Intention.Check", "ACL.OIDCCallback"}
     return bool(state.awaited) and (is_withheld or sender.is_bystander)
 
 

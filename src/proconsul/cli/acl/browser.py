@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import queue
 import re
-import sys
 import threading
 import webbrowser
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from typing_extensions import override
 
 from proconsul.cli.command import err
 from proconsul.domain.acl.oidc import SIGN_IN_S
+from proconsul.runtime.portable import IS_MACOS
 from proconsul.util.command_errors import CommandError
 
 
@@ -54,9 +54,7 @@ class Redirects:
             err("If your browser is on another machine, it ends at a page that does not load.")
             err("Paste the address of that page here:")
             threading.Thread(target=self._read_input, args=[is_listening], daemon=True).start()
-            if sys.platform == "darwin" or {"BROWSER", "DISPLAY", "WAYLAND_DISPLAY"} & {
-                *os.environ
-            }:
+            if IS_MACOS or {"BROWSER", "DISPLAY", "WAYLAND_DISPLAY"} & {*os.environ}:
                 threading.Thread(target=webbrowser.open, args=[self._auth_url], daemon=True).start()
             try:
                 found = self._found.get(timeout=SIGN_IN_S)

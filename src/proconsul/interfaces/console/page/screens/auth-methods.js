@@ -83,7 +83,11 @@ function methodCards(method, dc) {
  * @param {Partial<AuthMethod>} method
  */
 function configText(method) {
-  return JSON.stringify(method.Config, (key, value) => (/^(service_?account_?jwt|oidc_?client_?secret)$/i.test(key) ? HIDDEN : value), 2);
+  return JSON.stringify(
+    method.Config,
+    (key, value) => (/^(service_?account_?jwt|oidc_?client_?secret)$/i.test(key) ? HIDDEN : value),
+    2,
+  );
 }
 
 /**
@@ -107,7 +111,9 @@ function editMethod(method, dc) {
         ],
         method.TokenLocality,
       ),
-      textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, { hint: "Such as 8h. The default is never, and 12h for oidc" }),
+      textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, {
+        hint: "Such as 8h. The default is never, and 12h for oidc",
+      }),
       codeField("Configuration", "Config", configText(method), 8),
     ],
     async submit(fields) {
