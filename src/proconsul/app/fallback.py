@@ -34,6 +34,7 @@ _FAULTS_OF_MACHINE = frozenset(
     {errno.EADDRINUSE, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC}
 )  # fmt: skip
 _KEY_LIKE = re.compile(r"[A-Za-z0-9+/]{20,}={1,2}|[A-Za-z0-9+]{24,}|proconsul1_\S+")
+_AFTER_POSITION = re.compile(r"(?<=: At )(\d+:\d+): .*", re.DOTALL)
 
 
 class ConfigFallback:
@@ -60,8 +61,9 @@ class ConfigFallback:
     def repeated_error(self) -> str | None:
         """Returns the last error if these files have used up their attempts."""
         failed = self._record.failed if self._record else None
-        is_spent = failed and failed.digest == self._digest() and failed.count >= FAILED_STARTS
-        return failed.error if failed and is_spent else None
+        if failed and failed.digest == self._digest() and failed.count >= FAILED_STARTS:
+            return failed.error
+        return None
 
     def load_copy(self) -> Loaded | None:
         """Returns the configuration with the copy, or None if this agent has none that could help.
@@ -145,7 +147,7 @@ class ConfigFallback:
         return sorted({name for copy in copies for name, _ in copy.items() ^ self._files.items()})
 
     def _are_present(self, files: FileTexts) -> bool:
-        """An edit since `read_files` may or may not have been loaded, so neither content is proven."""
+        """Returns False after an edit since `read_files`. It is then unknown which content was loaded."""
         return self._directory.own_files() == files
 
     def _digest(self) -> str:
@@ -161,5 +163,9 @@ class ConfigFallback:
 
 
 def _without_secrets(error: str) -> str:
-    """A parser may quote what it has found, and the text goes to other machines."""
+    """Returns a text for other machines. Of a syntax error, that is only the position.
+
+    The parser quotes what it has found there, which may be a password or any part of a token without quotes.
+    """
+    error = _AFTER_POSITION.sub(r"\1", error)
     return _KEY_LIKE.sub(HIDDEN, redact_uuids(redact_credentials(error)))

@@ -12,6 +12,7 @@ S3_SCHEME = "s3://"
 DIGEST_CHARS = 8
 SCHEDULE_RECORD = "scheduled-snapshots"
 PROTECTION_RECORD = "snapshot-protection"
+ROOTS_RECORD = "snapshot-roots"
 _TIME = "%Y%m%dT%H%M%SZ"
 _NAME = re.compile(
     r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap(\.age)?"

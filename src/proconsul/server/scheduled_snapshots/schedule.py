@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from contextlib import suppress
 
 from msgspec import Struct
@@ -13,6 +14,7 @@ from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.scheduled_snapshots import (
     PROTECTION_RECORD,
+    S3_SCHEME,
     SCHEDULE_RECORD,
     SavedSnapshot,
     SnapshotProtection,
@@ -25,6 +27,7 @@ from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
+from proconsul.server.scheduled_snapshots.roots import SAVED_ROOTS, SavedRoots
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.clock import rfc3339
@@ -80,6 +83,17 @@ class _OwnSnapshot(Struct, frozen=True):
     taken_s: float
 
 
+async def _is_lost(saved: SavedSnapshot) -> bool:
+    """Returns True if a file is missing, or its disk does not respond. S3 is not asked."""
+    if saved.location.startswith(S3_SCHEME):
+        return False
+    try:
+        async with asyncio.timeout(CHECK_S):
+            return not await asyncio.to_thread(os.path.exists, saved.location)
+    except TimeoutError:
+        return True
+
+
 SCHEDULE_STATE = Record(SCHEDULE_RECORD, ScheduleState, is_portable=True)
 """It is portable, because backups matter most during a migration from Consul."""
 PROTECTION = Record(PROTECTION_RECORD, SnapshotProtection, is_portable=True)
@@ -99,6 +113,7 @@ class ScheduledSnapshots:
         # The leader's copy, valid in this Raft term. It outlasts restores and failed writes.
         self._state = ScheduleState()
         self._protection = SnapshotProtection()
+        self._roots = SavedRoots()
         self._term = ""
 
         self._own: _OwnSnapshot | None = None
@@ -184,6 +199,7 @@ class ScheduledSnapshots:
         """Runs the schedule. A restore starts all leader routines again, in the same term."""
         self._state = self._current()
         self._protection = self._current_protection()
+        self._roots = SavedRoots.stored(self._context.store)
         self._term = self._raft.stats()["term"]
         if self._restores != self._context.restores:
             self._restores = self._context.restores
@@ -197,10 +213,12 @@ class ScheduledSnapshots:
             await self._replicate()
             schedule = self._schedule
             due_in_s = self._state.due_in_s(schedule, self._now_s(), self._protection.encrypted_to)
+            if has_rotated := self._roots.were_replaced(SavedRoots.in_use(self._context.store)):
+                due_in_s = 0.0
             wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
                 await self._changed.wait(min(wait_s, CHECK_S))
-            elif self._is_last_current(schedule):
+            elif not has_rotated and await self._is_last_current(schedule):
                 self._state = replace(self._state, taken_s=self._now_s())
             elif not await self._attempt(schedule) and schedule is self._schedule:
                 backoff = Backoff(
@@ -208,15 +226,17 @@ class ScheduledSnapshots:
                 )
                 self._retry_at = clock() + min(backoff.delay_s(), schedule.interval_s)
 
-    def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
+    async def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
         """Returns True if another snapshot would add nothing.
 
-        That needs a snapshot of this process with the same settings, which is less than a day old, and no
-        change since then. After a restart, an election or a failure, the next one that is due is taken.
+        That needs a snapshot of this process with the same settings, which is less than a day old and still
+        there, and no change since then. After a restart, an election or a failure, the next one is taken.
         """
         own = self._own
         state = self._state
         if own is None or own.saved != state.last or state.failures or state.is_restored:
+            return False
+        if self._protection.encrypted_to != schedule.encrypt_to or await _is_lost(own.saved):
             return False
         is_recent = 0 <= self._now_s() - own.taken_s < UNCHANGED_S_MAX
         is_unchanged = own.data_changes == self._context.store.data_changes
@@ -225,13 +245,18 @@ class ScheduledSnapshots:
     async def _replicate(self) -> None:
         series = self._state.series or self._context.rng.randbytes(4).hex()
         self._state = replace(self._state, series=series, servers=self._servers())
-        if self._state == self._stored():
+        store = self._context.store
+        self._roots = self._roots.completed(SavedRoots.in_use(store))
+        has_new_roots = self._roots != SavedRoots.stored(store)
+        if self._state == self._stored() and not has_new_roots:
             return
         self.measure()
         try:
             if self._protection != self._stored_protection(self._state.last):
                 await self._context.put_record(PROTECTION, self._protection)
             await self._context.put_record(SCHEDULE_STATE, self._state)
+            if has_new_roots:
+                await self._context.put_record(SAVED_ROOTS, self._roots)
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to replicate the state of scheduled snapshots: %s", error)
 
@@ -240,6 +265,7 @@ class ScheduledSnapshots:
         taken_s = self._now_s()
         data_changes = self._context.store.data_changes
         node = self._context.config.identity.node_name
+        roots = SavedRoots.in_use(self._context.store)
         index, result = await self._take(schedule, taken_s)
         state = replace(self._state, failures=0, reason="", remedy="")
         if result.file:
@@ -258,6 +284,7 @@ class ScheduledSnapshots:
                     location, schedule.encrypt_to, result.is_on_network_mount
                 )
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
+            self._roots = roots.completed(self._roots)
             log.info("saved and verified a scheduled snapshot: %s", location)
         if result.damaged:
             log.warning("these snapshots are damaged, delete them: %s", ", ".join(result.damaged))

@@ -72,6 +72,15 @@ BRANCH_ROOT_EXPIRES = PlainCause(
     is_upkeep=True,
     branch_may_report=True,
 )
+ROOT_NOT_RENEWED = PlainCause(
+    "root-not-renewed",
+    Component.CERTIFICATE,
+    Severity.WARNING,
+    "A root ends within a year. It is your own or in Vault, or its automatic rotation is held back.",
+    run(DATACENTER, *ROTATE_ROOT),
+    is_upkeep=True,
+    branch_may_report=True,
+)
 INTERMEDIATE_EXPIRES = PlainCause(
     "mesh-intermediate-expires",
     Component.CERTIFICATE,
