@@ -132,7 +132,7 @@ def output(site: Site, home: Path, line: str) -> str:
 def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
-        console.press("Sign in with your provider")
+        console.press("Continue with your provider")
         sign_in_at_vault(site.vault, console.page, "ada")
         console.shows("person ada@example.com")
         assert console.page.url == f"{site.url}/ui/#/keys"
@@ -144,7 +144,7 @@ def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
 def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> None:
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
-        console.press("Sign in with your provider")
+        console.press("Continue with your provider")
         sign_in_at_vault(site.vault, console.page, "eve")
         console.shows("has not verified the email address")
 

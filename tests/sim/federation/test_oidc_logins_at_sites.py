@@ -48,7 +48,7 @@ def begin(machine: Machine, provider: Provider, **claims: Any) -> dict[str, str]
 
 
 def finish(machine: Machine, callback: dict[str, str]) -> dict[str, Any]:
-    response = machine.http("POST", CALLBACK, callback, "")
+    response = machine.http("POST", f"{CALLBACK}?dc={machine.datacenter}", callback, "")
     assert response, response.body
     return response.json()
 
@@ -99,6 +99,7 @@ def test_a_token_from_a_secondary_works_there_immediately(
     assert client.http("POST", LOGOUT, token=secret)
 
 
+@pytest.mark.slow
 @starts_from(three_servers_and_client)
 def test_a_new_leader_finishes_a_sign_in(federation: Federation, provider: Provider) -> None:
     leader = federation.leader("dc1")

@@ -28,7 +28,7 @@ export function askForToken() {
     title: "Sign in with a token",
     verb: "Sign in",
     content: () => html`
-      <p>${button("Sign in with your provider", () => leaveForProvider("").catch(askForProvider))}</p>
+      <p>${button("Continue with your provider", () => leaveForProvider("").catch(askForProvider))}</p>
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
       <p>After <code>proconsul setup</code>, the first server has a token in <code>/etc/proconsul/tokens/management</code>.
         If it is lost, run <code>proconsul acl recover</code> on a server.
