@@ -22,6 +22,7 @@ from proconsul.domain.acl.people import person_of
 from proconsul.domain.federation.promotion import HANDOVER, Handover
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
+from proconsul.settings.limits import Performance
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import DISCOVERY
 from tests.support.oidc_support import ADA, CLIENT_SECRET, REDIRECT, Provider
@@ -59,8 +60,8 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
 
 
 @asynccontextmanager
-async def staff_at(provider: Provider, path: Path) -> AsyncIterator[Staff]:
-    async with federation(path, 1) as world:
+async def staff_at(provider: Provider, path: Path, **settings: Any) -> AsyncIterator[Staff]:
+    async with federation(path, 1, **settings) as world:
         staff = Staff(world, provider)
         await staff.configure()
         await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="ops"))
@@ -267,7 +268,9 @@ async def test_no_method_is_written_beside_an_older_server(
 
 
 async def test_no_token_is_issued_during_a_handover(provider: Provider, tmp_path: Path) -> None:
-    async with staff_at(provider, tmp_path) as staff:
+    async with staff_at(
+        provider, tmp_path, performance=Performance(rpc_hold_timeout_s=0.2)
+    ) as staff:
         context = staff.world.servers["dc1"].context
         await context.update_record(
             HANDOVER, lambda _: Handover("dc2", 1, context.unix_ns() + 30 * 10**9)
