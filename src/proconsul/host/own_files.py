@@ -38,9 +38,15 @@ def find_fallback(argv: Sequence[str]) -> ConfigFallback | None:
     paths = [Path(path) for path in configuration_paths(argv)]
     if len(paths) != 1 or not _is_from_setup(paths[0]):
         return None
-    data_dir = merge(read_paths([str(paths[0] / texts.AGENT_FILE)], "", [])).get("data_dir")
+    data_dir = data_dir_of_setup(paths[0])
     directory = ConfigDirectory(argv, paths[0], is_generated)
-    return ConfigFallback(directory, Path(data_dir)) if data_dir else None
+    return ConfigFallback(directory, data_dir) if data_dir else None
+
+
+def data_dir_of_setup(folder: Path) -> Path | None:
+    """Returns the directory that has the copy. Raises `ConfigError`."""
+    data_dir = merge(read_paths([str(folder / texts.AGENT_FILE)], "", [])).get("data_dir")
+    return Path(data_dir) if data_dir else None
 
 
 def _is_from_setup(directory: Path) -> bool:

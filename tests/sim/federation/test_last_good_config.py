@@ -174,6 +174,23 @@ def test_the_hub_sees_the_finding_of_a_branch_but_no_secret_in_it(federation: Fe
     ):
         assert "local.hcl are not in force" in report
         assert t1.token.lower() not in report.lower()
+    # The tokens of the hub's `status` may not read the branch's text, and it takes no other.
+    assert "run `proconsul federation status dc2`" in " ".join(s1.as_root("status").output.split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mistake", ['data_dir = "/dev/null/data"', 'bind_addr = "192.0.2.9"'])
+@starts_from(one_server)
+def test_status_observes_the_machine_with_the_settings_in_force(
+    federation: Federation, mistake: str
+) -> None:
+    s1 = federation["s1"]
+    edit(s1, mistake)
+    cut_power(s1)
+    federation.until(s1.is_ready, 60)
+    report = s1.as_root("status").output
+    faulty = {line.split()[1] for line in report.splitlines() if line.startswith("!")}
+    assert faulty - {"Datacenter"} == {"Configuration"}, report
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from proconsul.host.status.advice import advise, federation_details, problems
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observer import findings_reader, observe
 from proconsul.host.status.rows import StatusRow
+from proconsul.host.status.system import as_running
 from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.errors import ConfigError
@@ -57,7 +58,7 @@ def show(parsed: Parsed) -> int:
             values = {"error": Clause(without_marks(str(error)))}
             finding = CONFIGURATION_INVALID.found("invalid", values=values)
             rows.append(StatusRow.of("Configuration", finding))
-        observed = observe(machine)
+        observed = observe(as_running(machine))
     rows += diagnose(observed)
     advice = advise(observed.machine, rows)
     if wants_json(parsed):

@@ -18,6 +18,9 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import Clause, Remedy, Values, investigate, remedy_text
 from proconsul.util.quoting import without_marks
 
+ASK_WITH_GLOBAL_TOKEN = investigate("ask again with a global token that reads all services")
+"""The remedy of a finding whose texts are hidden from the token."""
+
 # These placeholders in a declared remedy stand for the place of the finding.
 DATACENTER = "{datacenter}"
 NODE = "{node}"
@@ -190,8 +193,7 @@ class Finding(Struct, frozen=True, kw_only=True):
             return self
         place = self.peer or self.node
         reason = self.cause.description + (place and f" It concerns {place}.")
-        remedy = investigate("ask again with a global token that reads all services")
-        return replace(self, reason=reason, remedy=remedy)
+        return replace(self, reason=reason, remedy=ASK_WITH_GLOBAL_TOKEN)
 
 
 class FindingRow(ReportRecord, frozen=True, kw_only=True):

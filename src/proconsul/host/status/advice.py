@@ -12,9 +12,16 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.diagnosis.findings import ASK_WITH_GLOBAL_TOKEN, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
-from proconsul.domain.federation.remedies import AT_CENTRE, Action, Remedy, Step, remedy_text
+from proconsul.domain.federation.remedies import (
+    AT_CENTRE,
+    Action,
+    Remedy,
+    Step,
+    look_from_here,
+    remedy_text,
+)
 from proconsul.host import texts
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.observations import LocalMachine
@@ -50,11 +57,18 @@ def problems(machine: LocalMachine, rows: Sequence[StatusRow]) -> dict[StatusRow
 def _remedies(rows: Sequence[StatusRow]) -> dict[StatusRow, Remedy]:
     ranked = root_causes_first(row.finding for row in rows if row.finding)
     return {
-        row: (root or finding).remedy
+        row: _remedy_of(root or finding)
         for finding, root in ranked
         for row in rows
         if row.finding == finding
     }
+
+
+def _remedy_of(finding: Finding) -> Remedy:
+    """`status` takes no token, so another command has to show what the machine's own may not read."""
+    if finding.remedy == ASK_WITH_GLOBAL_TOKEN and finding.datacenter:
+        return look_from_here(finding.datacenter)
+    return finding.remedy
 
 
 def remedy_on(machine: LocalMachine, remedy: Remedy) -> str:

@@ -6,11 +6,13 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from proconsul.client import ApiError
 from proconsul.cluster.copies import files as copies
 from proconsul.config.last_good import record
+from proconsul.config.last_good.directory import ConfigDirectory
 from proconsul.config.tls import tls_config
 from proconsul.domain.enrolment.machines import (
     CLIENT,
@@ -21,6 +23,7 @@ from proconsul.domain.operator import incidents
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.installed import Installed
+from proconsul.host.own_files import data_dir_of_setup, is_generated
 from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import Definition
@@ -35,8 +38,23 @@ from proconsul.pki.certificates import facts_of, last_to_end
 from proconsul.runtime import regular_file
 from proconsul.runtime.listeners import users_at
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.validity import Validity
+
+
+def as_running(machine: Installed) -> Installed:
+    """Returns the machine with the settings of the last working copy, if its agent has started with that.
+
+    The present files may name a wrong data directory or address, and all observations there would mislead.
+    The agent's user can write the copy, so it is loaded with that user's permissions.
+    """
+    last_good = _last_good(machine)
+    if not (last_good and last_good.fault):
+        return machine
+    files = ConfigDirectory([f"-config-dir={machine.folder}"], machine.folder, is_generated)
+    with suppress(OSError, ConfigError), host.as_owner(machine.directory):
+        return replace(machine, config=files.load_copy(last_good).config)
+    return machine
 
 
 def describe_machine(machine: Installed) -> LocalMachine:
@@ -125,8 +143,10 @@ def _fence(machine: Installed) -> str | None:
 
 
 def _last_good(machine: Installed) -> record.LastGood | None:
-    with suppress(OSError), host.as_owner(machine.directory):
-        return record.read(Path(machine.config.data_dir))
+    with suppress(OSError, ConfigError):
+        if data_dir := data_dir_of_setup(machine.folder):
+            with host.as_owner(machine.directory):
+                return record.read(data_dir)
     return None
 
 
