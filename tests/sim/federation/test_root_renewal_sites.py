@@ -332,5 +332,6 @@ def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(
     skip(federation, DUE_S, 30)
     renewal = s1.get("/v1/operator/agent-ca")
     assert (renewal["Phase"], renewal["IsRenewal"]) == ("trust", True)
+    assert "started this rotation by themselves" in s1.try_run("tls ca status").output
     s1.run("tls ca rotate -skip dc1/c1")
     assert set(s1.get("/v1/operator/agent-ca")["Roots"]).isdisjoint(renewal["Roots"])

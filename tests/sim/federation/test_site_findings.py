@@ -20,6 +20,7 @@ from tests.support.simulation.many_sites import add_hub, add_sites, mean_usage
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 from tests.support.simulation.wan_meter import WanMeter
+from tests.support.simulation.years import YEAR_S, skip, switch
 
 FINDINGS = "/v1/internal/federation/findings"
 
@@ -292,3 +293,18 @@ def test_a_scraped_hub_costs_an_idle_site_almost_nothing(federation: Federation)
         shows(federation.server())
         federation.sleep(5)
         assert idle_bytes_per_s(is_scraped=True) < alone * 1.03
+
+
+@pytest.mark.slow
+@starts_from(two_shops)
+def test_the_hub_promises_the_return_of_a_silent_shop_only_for_four_years(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    federation.sleep(15)
+    switch(federation, "dc2", on=False)
+    for years, is_doubtful in ((3.9, False), (0.2, True)):
+        skip(federation, years * YEAR_S, 60)
+        output = s1.status().output
+        assert "dc2 has been silent since" in output
+        assert ("its root may have expired" in output) == is_doubtful

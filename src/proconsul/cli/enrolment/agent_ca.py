@@ -33,6 +33,10 @@ _PHASES = {
     "retire": "Phase 3 of 3: agents stop trusting the old root.",
     "stable": "No rotation is in progress.",
 }
+_RENEWAL = (
+    "The servers have started this rotation by themselves, because the old root was due. Each phase waits"
+    " up to three hours for absent machines and datacenters."
+)
 _LEFT_BEHIND = (
     "What was skipped catches up when it returns. To keep it out, use `proconsul machines revoke` or"
     " `proconsul federation remove`."
@@ -48,6 +52,8 @@ def _rows(title: str, rows: Sequence[Awaited]) -> str:
 
 
 def _lines(status: RotationStatus) -> Iterator[str]:
+    if status.is_renewal and status.phase != "stable":
+        yield _RENEWAL
     yield f"Trusted roots: {', '.join(root[:16] for root in status.roots)}"
     yield f"Agents that have confirmed: {status.confirmed}"
     if status.waiting:

@@ -110,5 +110,5 @@ def remedy(data_dir: Path | None, client: str = "") -> str:
     remotely = f"run `proconsul force-leave {client}` on another machine, or " if client else ""
     return (
         "erase this machine, or set it up anew with another name and node ID. If the other one is gone for"
-        f" good, {remotely}{lift}start the agent. See {RUNBOOK}"
+        f" good, {remotely}{lift}restart the agent. See {RUNBOOK}"
     )

@@ -6,13 +6,14 @@ neither responds nor calls, has usually lost its power or its uplink, and no com
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import enrolment, routes
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.federation.remedies import Clause, provided
+from proconsul.domain.federation.remedies import Clause, investigate, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
 from proconsul.federation.status.vantage import Vantage
@@ -22,6 +23,12 @@ from proconsul.util.printable import plain_name
 
 SITE = "site"
 """The `hop` of such a row."""
+PROMISED_ABSENCE_S = 4 * 365 * 86400.0
+"""A site that was off for no longer returns by itself (ADR 93)."""
+_ROOT_MAY_HAVE_EXPIRED = provided(
+    "it stays silent",
+    investigate("its root may have expired. Somebody has to run `proconsul status` there"),
+)
 
 
 def _switched_off(route: ProbedRoute, nodes: Sequence[str], seen_s: float) -> Finding:
@@ -34,7 +41,11 @@ def _switched_off(route: ProbedRoute, nodes: Sequence[str], seen_s: float) -> Fi
     if all(row.cause != enrolment.REFUSED.code for row in route.findings):
         reason += ". Most likely it has no power, or no connection to the internet"
     machines = some_names(sorted(map(plain_name, nodes)), 3) or "its machines"
-    return routes.SITE_SILENT.found(reason, datacenter=name, values={"machines": Clause(machines)})
+    values = {"machines": Clause(machines)}
+    finding = routes.SITE_SILENT.found(reason, datacenter=name, values=values)
+    if seen_s and time.time() - seen_s > PROMISED_ABSENCE_S:
+        return replace(finding, remedy=finding.remedy + _ROOT_MAY_HAVE_EXPIRED)
+    return finding
 
 
 def with_likely_cause(route: ProbedRoute, server: Vantage) -> ProbedRoute:

@@ -44,6 +44,7 @@ from proconsul.host.status.observations import (
     ObservedUpstream,
     Unobserved,
 )
+from proconsul.host.status.rows import StatusRow
 from proconsul.util.validity import Validity
 from tests.support.probe_report_support import failure, summary
 
@@ -201,6 +202,14 @@ def test_a_broken_link_shows_its_fault_and_not_an_unrelated_warning() -> None:
     links = links_with(copy, failure("dc1", routes.NO_LEADER.code, reason="no leader"))
     rows = diagnose(replace(HEALTHY, links=links))
     assert [row.state for row in rows if row.subject == "Link to dc1"] == ["no leader"]
+
+
+def test_an_expired_root_explains_a_sidecar_that_does_not_listen() -> None:
+    expired = routes.BRANCH_ROOT_EXPIRED.found("expired", datacenter=APP.datacenter)
+    rows = diagnose(replace(HEALTHY, **critical(("listening", "web-sidecar-proxy"))))
+    advice = advise(APP, [*rows, StatusRow.of("Datacenter", expired)])
+    assert len(advice) == 2
+    assert all("connect ca rotate" in remedy for remedy in advice.values())
 
 
 def test_a_broken_link_does_not_hide_a_local_fault() -> None:

@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.findings import (
 )
 from proconsul.domain.federation.remedies import (
     investigate,
+    provided,
     run,
 )
 
@@ -54,7 +55,11 @@ MANAGED_CA_EXPIRES = PlainCause(
     Component.CERTIFICATE,
     Severity.WARNING,
     "The managed CA for agents expires soon, or has expired.",
-    investigate("rotate it with `proconsul tls ca rotate`"),
+    investigate("rotate it with `proconsul tls ca rotate`")
+    + provided(
+        "this machine was away for years",
+        investigate("follow docs/how-to/runbooks/expired-certificates.md instead"),
+    ),
 )
 MESH_ROOT_EXPIRES = PlainCause(
     "mesh-root-expires",

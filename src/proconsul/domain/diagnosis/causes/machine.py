@@ -154,6 +154,7 @@ PROXY_FAILS = Cause(
     Severity.CRITICAL,
     "A sidecar or the gateway fails its check, or the gateway is not registered.",
     _RESTART,
+    follows_from=(routes.BRANCH_ROOT_EXPIRED,),  # Envoy does not listen without a certificate.
 )
 PROXY_INCOMPLETE = Cause(
     "local-proxy-incomplete",
