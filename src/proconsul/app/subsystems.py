@@ -153,7 +153,7 @@ def _core_subsystems(
             network=network,
             standing=cluster.standing,
         ),
-        certificate_authority(context, consensus.tls),
+        certificate_authority(context, consensus.tls, cluster.acl),
         agent_ca(context, consensus.raft, network, consensus.tls),
         enrolment(context, network.gossip, network.router, consensus.tls),
         virtual_ips(context),

@@ -142,6 +142,12 @@ GROUPS: dict[str, str] = {
   whole call.
 
       $ proconsul troubleshoot upstreams""",
+    "people": """Manage the access of people
+  Adds colleagues with a ready role, lists them, and ends their tokens, certificates and
+  open connections.
+
+      $ proconsul people add -role dial ada
+      $ proconsul people remove ada""",
     "services": """Interact with services
   Manages the services of this machine. "add" also gets a token and runs a sidecar,
   and "register" only registers. `proconsul catalog services` lists those of all nodes.

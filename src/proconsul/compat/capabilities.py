@@ -119,6 +119,8 @@ class Capability(Flag):
     """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
     SYNCHRONISATION = 1 << 56
     """Replicates entries, intentions and ACLs by their changes, and commits those whole (ADR 91)."""
+    PEOPLE = 1 << 59
+    """Marks the leaves of people, and refuses those of removed ones (ADR 97)."""
 
     @property
     def names(self) -> list[str]:

@@ -61,7 +61,7 @@ class AgentConnect:
         *,
         renew: bool = False,
     ) -> CachedLeaf:
-        """A leaf certificate with its key. The token needs `service:write`. Raises like `LeafManager.get`."""
+        """Returns a leaf with its key, for `service:write` or a `dial` rule. Raises like `LeafManager.get`."""
         request = LeafRequest(datacenter, service=service, token=token)
         await self._require_write(request)
         if renew:
@@ -74,7 +74,8 @@ class AgentConnect:
     async def _require_write(self, request: LeafRequest) -> None:
         """Raises `PermissionDeniedError`. For another datacenter, the servers there decide."""
         if request.datacenter == self._identity.datacenter:
-            allowed = (await self._authorizer(request.token)).service_write(request.service)
+            authorizer = await self._authorizer(request.token)
+            allowed = authorizer.service_write(request.service) or authorizer.dial(request.service)
         elif not self._identity.acls_enabled:
             allowed = True
         else:

@@ -97,6 +97,13 @@ class ReplicaTracker:
                 return refusal
         return None
 
+    def datacenters_without(self, needed: Capability) -> tuple[str, ...]:
+        """Returns the datacenters in which a known server lacks a capability."""
+        names = self._router.datacenters()
+        return tuple(
+            sorted(name for name in names if not all(row.has(needed) for row in self._router.servers(name)))
+        )
+
     def primary(self) -> ServerSet:
         """Returns the servers of the primary whose releases are known. There may be none."""
         return self._router.server_set(self._identity.primary_datacenter)

@@ -47,7 +47,7 @@ def create(parsed: Parsed) -> None:
     name = only_argument(parsed, "colleague")
     if not name.strip():
         raise UsageError("The colleague's name is empty")
-    lifetime_ns = _lifetime_ns(parsed["expires"])
+    expires_ns = lifetime_ns(parsed["expires"])
     rules = viewer_rules(map(_key_prefix, parsed["kv"]))
     client = connect(parsed)
     with error_prefix("Error creating the token"):
@@ -55,7 +55,7 @@ def create(parsed: Parsed) -> None:
         token = client.acl.create_token(
             description=f"{name} (read-only)",
             policies=[ACLLink(id=policy.id)],
-            expiration_ttl=lifetime_ns,
+            expiration_ttl=expires_ns,
         )
     is_replicated = _await_replication(client, token, policy)
     out_result(parsed, token.raw, token.secret_id)
@@ -71,13 +71,13 @@ def create(parsed: Parsed) -> None:
         )
 
 
-def _lifetime_ns(duration: str) -> int:
+def lifetime_ns(duration: str) -> int:
     """Parses a number of days, or a duration of Go. Zero is refused, since it would mean "never"."""
     with suppress(ValueError):
         days = re.fullmatch(r"(\d+)d", duration)
-        lifetime_ns = int(days[1]) * DAY_NS if days else parse_duration_ns(duration)
-        if MINUTE_NS <= lifetime_ns <= DAYS_MAX * DAY_NS:
-            return lifetime_ns
+        parsed_ns = int(days[1]) * DAY_NS if days else parse_duration_ns(duration)
+        if MINUTE_NS <= parsed_ns <= DAYS_MAX * DAY_NS:
+            return parsed_ns
     raise UsageError(f"-expires must be a duration from 1m to {DAYS_MAX}d, such as 8h or 30d")
 
 

@@ -26,7 +26,8 @@ _STANDARD_FILES = (0, 1)
 def run(parsed: Parsed) -> None:
     """Connects standard input and output to a service in any datacenter, through the
     mesh. The token needs service:write on the caller's name, which need not be
-    registered. Each direction ends on its own, and errors go to standard error.
+    registered, or a role of `people add` that dials as that name. Each direction
+    ends on its own, and errors go to standard error.
 
     $ proconsul connect dial -service admin ssh.shop7
 

@@ -296,3 +296,41 @@ class OperatorOperations(ApiGroup[ClientT]):
             query={"replaces": replaces or None, "skip": skip or None},
             returns="bool",
         )
+
+    @operation
+    def people(self) -> ApiCall[models.PersonList]:
+        """Lists the people, as the primary knows them.
+
+        Each has a `Name`, `Roles`, the number of her `Tokens`, her `LastSignIn` and `AuthMethods`,
+        and the `Identities` for which the primary has signed her certificates.
+
+        Permissions: acl:read.
+        """
+        return ApiCall("GET", "/v1/operator/people", returns="PersonList")
+
+    @operation
+    def remove_person(
+        self, *, name: str, keep_connections: bool = False, dry_run: bool = False
+    ) -> ApiCall[models.PersonRemovalReport]:
+        """Ends a person's tokens, certificates and open connections.
+
+        The response has the `Person` as she was, the `Providers` that may let her sign in again,
+        and the `Outdated` datacenters, whose servers do not enforce it.
+
+        Permissions: acl:write.
+
+        Args:
+            name: The person's name
+            keep_connections: Closes no open connections of the mesh
+            dry_run: Changes nothing
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/operator/people/remove",
+            query={
+                "name": name,
+                "keep-connections": keep_connections or None,
+                "dry-run": dry_run or None,
+            },
+            returns="PersonRemovalReport",
+        )

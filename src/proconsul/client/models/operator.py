@@ -95,6 +95,31 @@ class LeaderTransferResult(Model):
     success: bool = json_field("Success")
 
 
+class PersonList(Model):
+    """An object of `operator.people`."""
+
+    people: list[models.PersonSummary] = json_field("People")
+
+
+class PersonRemovalReport(Model):
+    """An object of `operator.remove_person`."""
+
+    person: models.PersonSummary = json_field("Person")
+    providers: list[str] = json_field("Providers")
+    outdated: list[str] = json_field("Outdated")
+
+
+class PersonSummary(Model):
+    """An object of `operator.people` and other operations."""
+
+    name: str = json_field("Name")
+    roles: list[str] = json_field("Roles")
+    tokens: int = json_field("Tokens")
+    last_sign_in: str = json_field("LastSignIn")
+    auth_methods: list[str] = json_field("AuthMethods")
+    identities: list[str] = json_field("Identities")
+
+
 class RaftConfigurationResponse(Model):
     """An object of `operator.raft_configuration`."""
 

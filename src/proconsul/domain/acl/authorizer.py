@@ -77,6 +77,7 @@ class Authorizer:
             kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
         }
         self._agents = names[Resource.AGENT]
+        self._dialled = names[Resource.DIAL]
         self._events = names[Resource.EVENT]
         self._keys = names[Resource.KEY]
         self._nodes = names[Resource.NODE]
@@ -146,6 +147,13 @@ class Authorizer:
 
     def agent_write(self, node: str) -> bool:
         return level == MAY_WRITE if (level := self._agents(node)) else self._default
+
+    def dial(self, identity: str) -> bool:
+        """Returns True if a person with these rules gets leaves of this name. No default policy applies."""
+        return self._dialled(identity) == MAY_WRITE
+
+    def dial_any(self) -> bool:
+        return self._dialled.any_allow(MAY_WRITE) == MAY_WRITE
 
     def event_read(self, name: str) -> bool:
         return level >= MAY_READ if (level := self._events(name)) else self._default

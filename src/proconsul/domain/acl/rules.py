@@ -50,6 +50,8 @@ class Resource(Enum):
     SESSION = ("session", "SessionRule", "Node")
     EVENT = ("event", "EventRule", "Event")
     QUERY = ("query", "PreparedQueryRule", "Prefix")
+    DIAL = ("dial", "DialRule", "Name")
+    """The identities under which a person may call. Consul and 0.3.0 ignore these rules (ADR 97)."""
 
     @property
     def key(self) -> str:

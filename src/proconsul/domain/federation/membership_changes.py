@@ -15,6 +15,7 @@ from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_key, by_name
 from proconsul.domain.federation.membership_rows import SCOPE_END, ListedMachine, Revoked
+from proconsul.domain.federation.removed_people import removed_name
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
 from proconsul.domain.federation.token_ledger import TokenLedger
@@ -135,6 +136,8 @@ def _of_permissions(before: Membership, after: Membership) -> Iterator[Membershi
     revocations = _changed(before.revocations, after.revocations)
     grants = _changed(before.grants, after.grants)
     for row in revocations:
+        if row.id not in before.revocations and (person := removed_name(row)):
+            yield {"op": "remove-person", "person": person}
         # A subject with a slash follows from a change of roles or a withdrawal, which has its own entry.
         if row.id not in before.revocations and "/" not in row.subject:
             subject = "" if row.kind is Revoked.TOKEN else row.subject.rpartition(SCOPE_END)[2]

@@ -15,6 +15,7 @@ from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_name
 from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
+from proconsul.domain.federation.removed_people import is_of_removed_person
 from proconsul.domain.federation.row_maps import lookup
 
 
@@ -88,6 +89,8 @@ class TokenLedger:
     def is_revoked(self, token: ACLToken) -> bool:
         """Returns True if a stored token must not resolve."""
         if token.auth_method and cluster_of(token.auth_method) in self.record.roles.removed:
+            return True
+        if is_of_removed_person(self.record, token):
             return True
         listed = self.row_of(token)
         return listed is not None and not self.is_valid(listed)

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from proconsul.domain.federation import ended_grants, exclusions
+from proconsul.domain.federation import ended_grants, exclusions, removed_people
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.membership_rows import ListedMachine
@@ -134,18 +134,21 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         record,
         ((row.machine, row.marker) for row in ended_grants.ended_grants(record, withdrawals)),
     )
+    people = (sources.copied.people or ()) if sources.copied else removed_people.latest_removed(record)
+    # She may have had leaves from any datacenter, so every set excludes them.
+    of_people = [marker for person in people for marker in person.excluded_markers]
     removed = _removed_holders(record, here)
     excluded = removed.union(map(roles.holder, _former_members(record) - {here}))
 
     def of_branch(name: str, certificates: Sequence[str]) -> AnchorSet:
-        markers = of_revoked[name] + sorted(of_ended[name])
+        markers = of_revoked[name] + sorted(of_ended[name]) + of_people
         anchors = map(TrustAnchor, certificates)
         # A former primary publishes its earlier root, under which others have intermediates, too.
         holders = removed.union(roles.cutoffs or ()) - {roles.holder(name)}
         return AnchorSet(tuple(anchors), tuple(sorted(holders)), tuple(markers))
 
     others = sorted(roles.branches - {here})
-    markers = of_revoked[""] + sorted(of_ended[""])
+    markers = of_revoked[""] + sorted(of_ended[""]) + of_people
     cut_off = {
         holder
         for holder, cuts in (roles.cutoffs or {}).items()
@@ -168,16 +171,20 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
                 exclusions.revoked_services(record, revoked)
                 + exclusions.pruned_services(record, revoked)
                 + withdrawals.cut_services
+                + removed_people.service_cutoffs(record, here)
             ),
             branches=_branch_cutoffs(
                 record,
                 others,
                 revoked,
-                record.pruned.cut_machines + withdrawals.cut_datacenters,
+                record.pruned.cut_machines
+                + withdrawals.cut_datacenters
+                + removed_people.branch_cutoffs(record, here),
             ),
             tunnels=_branch_cutoffs(record, others, with_tunnels, record.pruned.cut_tunnels),
             at_gateways=sources.has_gateways,
         ),
+        people=people or UNSET,
     )
     return _with_copy(found, sources.copied) if sources.copied else found
 

@@ -14,6 +14,7 @@ from functools import lru_cache, partial
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.mesh_trust import (
     BRANCH_ROOT_CHARS_MAX,
     BRANCH_ROOTS_MAX,
@@ -88,6 +89,8 @@ class BranchCa:
             raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
         # Only relays need these counts, and a branch may have older servers, which cannot store them.
         cutoffs = replace(response.cutoffs, tunnels=UNSET)
+        if self._context.raft_servers().refusal(Capability.PEOPLE, "cannot store removed people"):
+            response = replace(response, people=UNSET)  # Such a branch signs for no person.
         return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
 
     async def _read(self, min_index: int) -> MeshAnchors | None:

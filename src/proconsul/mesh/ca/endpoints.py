@@ -12,6 +12,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
+from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import options as o
 from proconsul.domain.acl.gateways import require_gateway_certificate
 from proconsul.domain.enrolment.auto_config import introduced_node
@@ -26,6 +27,7 @@ from proconsul.mesh.ca.branch import run_outside_primary
 from proconsul.mesh.ca.early_pruning import prune_early_forever
 from proconsul.mesh.ca.handover import hand_over_forever
 from proconsul.mesh.ca.leaf_holders import list_addresses, note_holder, reap_holders_forever
+from proconsul.mesh.ca.people import PersonalLeaves
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.mesh.ca.provider import CaError
 from proconsul.mesh.ca.recorded import record_roots_forever
@@ -54,12 +56,13 @@ class ConnectCa:
     """Signs for services, agents and other datacenters, and changes the settings of the CA."""
 
     def __init__(
-        self, context: ServerContext, authority: CertificateAuthority, signer: LeafSigner
+        self, context: ServerContext, authority: CertificateAuthority, signer: LeafSigner, resolver: TokenResolver
     ) -> None:
         self._context = context
         self._authority = authority
         self._signer = signer
         self._anchors = AnchorView(context)
+        self.people = PersonalLeaves(context, resolver, self._anchors)
 
     def _enabled(self) -> None:
         if not self._context.config.connect.enabled:
@@ -109,26 +112,32 @@ class ConnectCa:
     async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
         self._enabled()
         authorizer = call.authorizer
-        require(authorizer.writes_anything())  # before the work of reading the request
+        # This precedes the work of reading the request.
+        require(authorizer.writes_anything() or authorizer.dial_any())
+        personal = None if authorizer.is_unrestricted() else await self.people.token_of(request.token)
         identity = await self._signer.identify(request.csr)
-        markers: tuple[str, ...] = ()
+        name = ""
         if isinstance(identity, SpiffeServiceId):
-            authorizer.for_certificates().require("service:write", identity.service)
-            markers = await record_leaf(self._context, request, identity.service)
+            name = identity.service
+            if not (personal and authorizer.dial(name)):
+                authorizer.for_certificates().require("service:write", name)
         elif isinstance(identity, AgentId):
             authorizer.require("node:write", identity.agent)
         elif isinstance(identity, GatewayId):
             require_gateway_certificate(
                 authorizer, has_managed_ca=self._context.config.agent_ca.enabled
             )
-            markers = await record_leaf(self._context, request, GATEWAY_NAME)
+            name = GATEWAY_NAME
         elif self._context.config.acl.enabled:  # Consul accepts any token with `acl:write`
             of_servers = self._context.store.metadata.row(SERVER_TOKEN).value
             shown = request.token.encode(errors="replace")
             require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
-        leaf = await self._signer.sign(request.csr, identity, markers)
+        person = await self.people.record(personal, name) if personal and name else None
+        markers = await record_leaf(self._context, request, name) if name else ()
+        leaf = await self._signer.sign(request.csr, identity, markers, person)
         if isinstance(identity, SpiffeServiceId):
-            await note_holder(self._context, request, leaf)
+            usual_ns = self._authority.provider().config.leaf_ttl_ns if person else 0
+            await note_holder(self._context, request, leaf, usual_ns)
         return leaf
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
@@ -211,10 +220,12 @@ class AutoEncryptEndpoints:
         )
 
 
-def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Subsystem:
+def certificate_authority(
+    context: ServerContext, tls: TlsContexts | None, resolver: TokenResolver
+) -> Subsystem:
     """All of `ConnectCA` and `AutoEncrypt`. The leader keeps the certificates of the CA valid."""
     authority = CertificateAuthority(context)
-    ca = ConnectCa(context, authority, LeafSigner(authority))
+    ca = ConnectCa(context, authority, LeafSigner(authority), resolver)
     by_sender = partial(attribute, context)
     endpoints = [
         Endpoint(methods.CONNECT_CA_ANCHORS, Cost.POINT, ca.anchors, needs_token=False),
@@ -256,6 +267,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         routines["ca-early-pruning"] = partial(prune_early_forever, authority)
         routines["ca-leaf-holders"] = partial(reap_holders_forever, context)
         routines["ca-revoked"] = partial(publish_revoked_forever, context)
+        routines["ca-removed-people"] = ca.people.close_removed_forever
     return Subsystem(
         endpoints,
         prepare=prepare,

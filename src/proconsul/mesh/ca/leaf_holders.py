@@ -34,8 +34,13 @@ REAP_S_MAX = 600.0
 """The wall clock may jump while the leader waits for an expiry."""
 
 
-async def note_holder(context: ServerContext, request: CASignRequest, leaf: IssuedCert) -> None:
-    """Notes the machine that has requested a service's leaf, if that is needed. Raises Raft's errors."""
+async def note_holder(
+    context: ServerContext, request: CASignRequest, leaf: IssuedCert, lasts_ns_min: int = 0
+) -> None:
+    """Notes the machine that has requested a service's leaf, if that is needed. Raises Raft's errors.
+
+    With `lasts_ns_min`, the note outlasts a short leaf, whose expiry then changes no gateway.
+    """
     requester = request.requester
     if not (requester and requester.datacenter == context.datacenter):
         return
@@ -43,8 +48,10 @@ async def note_holder(context: ServerContext, request: CASignRequest, leaf: Issu
     if not node or _is_for_registered_proxy(context, node, leaf.service):
         return
 
+    ends_s = int(max(leaf.validity.ends_s, leaf.validity.begins_s + lasts_ns_min // 10**9))
+
     def extended(earlier: LeafHolder | None) -> LeafHolder:
-        expires_s = max(int(leaf.validity.ends_s), earlier.expires_s if earlier else 0)
+        expires_s = max(ends_s, earlier.expires_s if earlier else 0)
         return LeafHolder(requester.enrolment_id, node, expires_s)
 
     await context.update_record(LEAF_HOLDERS, extended, requester.enrolment_id)

@@ -53,6 +53,8 @@ if TYPE_CHECKING:
 PROVIDER = "consul"
 NO_PROVIDER = "internal error: CA provider is nil"
 NOT_INITIALIZED = "provider not initialized"
+VAULT_SLACK_NS = 30 * 10**9
+"""Vault counts a lifetime by its own clock, and from the arrival of our request."""
 
 Sign = Callable[[str], Awaitable[str]]
 """Turns the request for an intermediate into its certificate, both in PEM."""
@@ -252,19 +254,34 @@ class CaProvider(Struct, frozen=True):
     # -- signing ---------------------------------------------------------------------------
 
     async def sign_leaf(
-        self, request_pem: str, subject: LeafSubject, state: ca.CAConsulProviderState
+        self,
+        request_pem: str,
+        subject: LeafSubject,
+        state: ca.CAConsulProviderState,
+        ends_ns: int | None = None,
     ) -> str:
-        """Returns a leaf certificate (PEM) that the key in `state` signs. Raises `SigningRequestError`."""
+        """Returns a leaf (PEM) that the key in `state` signs, and that expires by `ends_ns` at the latest.
+
+        Raises `SigningRequestError` and `CaError`.
+        """
         if state.in_vault:
-            ttl_ns = self.config.leaf_ttl_ns
+            ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns - VAULT_SLACK_NS)
             return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
         signer = Authority(state.signing_cert, state.private_key)
         serial = await self.next_serial()
         if subject.markers:
             serial = marked_serial(subject.markers[0], serial)
         now = self.now()
-        valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
+        valid = timedelta(microseconds=self._leaf_ttl_ns(ends_ns) // 1000)
         return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
+
+    def _leaf_ttl_ns(self, ends_ns: int | None) -> int:
+        if ends_ns is None:
+            return self.config.leaf_ttl_ns
+        # Certificates count whole seconds, and Vault takes a lifetime of 0 for its default.
+        if (left_s := (ends_ns - self.context.unix_ns()) // 10**9 - 1) < 1:
+            raise CaError("the token is about to expire: sign in again")
+        return min(self.config.leaf_ttl_ns, left_s * 10**9)
 
     async def sign_intermediate(self, request_pem: str, holder: str = "") -> str:
         """Returns the intermediate of another datacenter (PEM). Raises `CaError`, `SigningRequestError`."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
@@ -99,12 +101,7 @@ async def record_leaf(
     known = dict.fromkeys(row for row in (request.requester, owner) if row)
     requesters = sorted(known, key=lambda row: not row.enrolment_id)
     name = folded(service)
-
-    def with_name(earlier: tuple[str, ...] | None) -> tuple[str, ...]:
-        names = {name, *(earlier or ())}
-        fits = WILDCARD not in names and len(names) <= NAMES_MAX and len(name) <= NAME_CHARS_MAX
-        return tuple(sorted(names)) if fits else (WILDCARD,)
-
+    with_name = partial(with_certified_name, service)
     for requester in requesters:
         if requester.enrolment_id:
             await context.update_record(CERTIFIED_NAMES, with_name, requester.enrolment_id)
@@ -121,6 +118,14 @@ async def record_leaf(
             markers.append(grant_marker(machine, grant.service, grant.withdrawals))
         markers.append(machine)
     return tuple(markers)
+
+
+def with_certified_name(service: str, earlier: tuple[str, ...] | None) -> tuple[str, ...]:
+    """Returns the folded names with one more, or only `*` if they do not fit."""
+    name = folded(service)
+    names = {name, *(earlier or ())}
+    fits = WILDCARD not in names and len(names) <= NAMES_MAX and len(name) <= NAME_CHARS_MAX
+    return tuple(sorted(names)) if fits else (WILDCARD,)
 
 
 def _machine_token(context: ServerContext, secret: str) -> ListedToken | None:

@@ -19,6 +19,7 @@ from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, FEDERATION_ANCHORS, SUSPECT_ROOTS
+from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE
 from proconsul.domain.system_metadata import UPSERT, SystemMetadataEntry, SystemMetadataRequest
 from proconsul.mesh.ca.provider import read_root
 from proconsul.server.context import ServerContext
@@ -29,7 +30,10 @@ from proconsul.state.tables import CA_PROVIDER_SERIAL
 
 log = logging.getLogger("proconsul.connect.ca")
 
-_KEPT_RECORDS = (CERTIFIED_NAMES.key(), FEDERATION_ANCHORS.key(), SUSPECT_ROOTS.key())
+_KEPT_RECORDS = tuple(
+    record.key()
+    for record in (CERTIFIED_NAMES, CERTIFIED_PEOPLE, FEDERATION_ANCHORS, SUSPECT_ROOTS)
+)
 
 
 def mesh_amendment(context: ServerContext) -> Amendment | None:

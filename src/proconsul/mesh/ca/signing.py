@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from functools import lru_cache
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,6 +39,13 @@ from proconsul.runtime.workers import compute
 log = logging.getLogger("proconsul.connect.ca")
 
 SECOND_NS = 1_000_000_000
+
+
+class PersonalLimits(NamedTuple):
+    """A person's leaf is signed only with this marker, and only until this Unix time."""
+
+    marker: str
+    ends_ns: int
 
 
 class LeafSigner:
@@ -100,7 +108,11 @@ class LeafSigner:
         return {_plain_host(host) for link in links for host in link.hosts or ()}
 
     async def sign(
-        self, request_pem: str, identity: LeafId, markers: tuple[str, ...] = ()
+        self,
+        request_pem: str,
+        identity: LeafId,
+        markers: tuple[str, ...] = (),
+        person: PersonalLimits | None = None,
     ) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
@@ -124,12 +136,11 @@ class LeafSigner:
             if not root.id and authority.previous_signer():
                 # The key is from a snapshot, and its root was pruned since. Agents keep their leaves.
                 raise UninitializedCaError(NOT_INITIALIZED)
-            if markers and not _has_markers(signer.root_cert):
-                markers = ()
+            markers = _permitted_markers(signer.root_cert, markers, person)
             subject = LeafSubject(
                 identity.common_name, identity.uri, names.dns, names.addresses, markers=markers
             )
-            leaf = await provider.sign_leaf(request_pem, subject, signer)
+            leaf = await provider.sign_leaf(request_pem, subject, signer, person and person.ends_ns)
 
         def read() -> tuple[str, str, int, int]:
             facts = facts_of(leaf)
@@ -140,6 +151,8 @@ class LeafSigner:
             return serial, chain, begins, ends
 
         serial, chain, begins, ends = await compute(read)
+        if person and ends * SECOND_NS > person.ends_ns:
+            raise CaError("the CA has signed for longer than requested: compare its clock with ours")
         index = await authority.context.apply(
             MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
             may_ignore=True,
@@ -156,6 +169,21 @@ class LeafSigner:
             create_index=int(index),
             modify_index=int(index),
         )
+
+
+def _permitted_markers(
+    root_pem: str, of_machines: tuple[str, ...], person: PersonalLimits | None
+) -> tuple[str, ...]:
+    """Returns the markers of a leaf under this root. Raises `CaError` if it could not name its person."""
+    markers = (*of_machines, person.marker) if person else of_machines
+    if not markers or _has_markers(root_pem):
+        return markers
+    if person:
+        raise CaError(
+            "people get no certificates, because the name constraints of the CA's root forbid their markers:"
+            " use one that permits email addresses under .invalid"
+        )
+    return ()
 
 
 @lru_cache(maxsize=8)

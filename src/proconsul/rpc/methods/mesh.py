@@ -15,6 +15,7 @@ from proconsul.domain.mesh import gateways as gw
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh import traffic
 from proconsul.domain.mesh import virtual_ips as vip
+from proconsul.domain.mesh.ca import people
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.leaf_holders import LeafHolderAddresses
@@ -79,6 +80,13 @@ CONNECT_CA_SIGN = write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert, owner
     is_protected=False)
 CONNECT_CA_SIGN_INTERMEDIATE = write("ConnectCA.SignIntermediate", ca.CASignRequest, str,
     owner=Owner.DATACENTER, is_protected=False)
+
+PEOPLE_LIST = Method("People.List", o.DCSpecificRequest, people.PersonList, Routing.PRIMARY,
+    capability=Capability.PEOPLE, is_synchronous=False)
+PEOPLE_REMOVE = write("People.Remove", people.RemovePersonRequest, people.PersonRemovalReport,
+    Routing.PRIMARY, owner=Owner.PRIMARY)
+PEOPLE_CUT_OFF_BRANCH = write("People.CutOffBranch", people.BranchCutoffRequest, bool, owner=Owner.DATACENTER,
+    branch=BranchAccess("Closes its own connections to other sites, once for each removal of a person."))
 
 DISCOVERY_CHAIN_GET = Method("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse,
     timer="consul.discovery_chain.get")

@@ -49,6 +49,11 @@ def role_marker(machine: str, role: str) -> str:
     return grant_marker(machine, role, -1)
 
 
+def person_tag(name: str) -> str:
+    """Returns the hash that stands for a person in the anchors, which are public."""
+    return _tag(f"person/{name}")
+
+
 def _tag(name: str) -> str:
     return hashlib.sha256(name.encode(errors="replace")).hexdigest()[:_TAG_DIGITS]
 
@@ -117,6 +122,37 @@ class Cutoffs(GoStruct, frozen=True):
         return Cutoffs(services={WILDCARD: self.branches.get(datacenter, 0)})
 
 
+class RemovedPerson(GoStruct, frozen=True):
+    """The removals of one person. Each ends the tokens that were created until then, and their leaves.
+
+    A leaf's marker has the time of the last removal before its token was created, or 0. With removals at
+    100 and 200, the markers for 0 and 100 are excluded, and a token from 250 gets the marker for 200. A site
+    that has not heard of the second removal gives that token the marker for 100, which fails safely.
+    """
+
+    tag: str
+    times_ns: tuple[int, ...] = ()
+    """In ascending order, by the primary's clock. It is empty for a person who was never removed."""
+    closed_ns: int = 0
+    """The time of the last removal that closes connections, or 0."""
+
+    @property
+    def latest_ns(self) -> int:
+        return max(self.times_ns, default=0)
+
+    @property
+    def marker(self) -> str:
+        """The marker for the tokens that were created after all removals."""
+        return self._marker(self.latest_ns)
+
+    @property
+    def excluded_markers(self) -> list[str]:
+        return [self._marker(since_ns) for since_ns in (0, *self.times_ns)[:-1]]
+
+    def _marker(self, since_ns: int) -> str:
+        return f"{_tag(f'{self.tag}/{since_ns}')}@people.invalid"
+
+
 class MeshAnchors(QueryMeta, frozen=True):
     """The response of `ConnectCA.Anchors`. `trust_domain` is empty until the datacenter has a CA."""
 
@@ -128,6 +164,13 @@ class MeshAnchors(QueryMeta, frozen=True):
     branches: dict[str, AnchorSet] = field(default_factory=dict)
     """All other branches. One that has not published its roots yet has no anchors."""
     cutoffs: Cutoffs = Cutoffs()
+    people: Annotated[tuple[RemovedPerson, ...] | UnsetType, Capability.PEOPLE] = UNSET
+    """The people who were removed last. Only signers read it, since the sets exclude their markers."""
+
+    def removals_of(self, name: str) -> RemovedPerson:
+        """Returns the removals of a person, of which there may be none."""
+        tag = person_tag(name)
+        return next((row for row in self.people or () if row.tag == tag), RemovedPerson(tag))
 
     @property
     def local_markers(self) -> tuple[str, ...]:

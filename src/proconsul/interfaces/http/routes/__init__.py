@@ -30,6 +30,7 @@ from proconsul.interfaces.http.routes import (
     operator,
     overviews,
     peering,
+    people,
     queries,
 )
 from proconsul.rpc.table import Cost
@@ -106,7 +107,7 @@ AREAS = (
             "Raft, autopilot, snapshots, gossip keys and the agents' CA. [Operating "
             "proconsul](../how-to/operating.md) says when to use them."
         ),
-        operations=operator.OPERATIONS + machines.OPERATIONS,
+        operations=operator.OPERATIONS + machines.OPERATIONS + people.OPERATIONS,
     ),
     ApiArea(
         name="overviews",

@@ -1,0 +1,231 @@
+"""The `people` commands (ADR 97)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from proconsul.cli import arrival
+from proconsul.cli.acl.viewer import lifetime_ns
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    err,
+    out,
+    out_result,
+    wants_json,
+)
+from proconsul.cli.reports import decode_report, only_argument, table
+from proconsul.client import ApiError, Client
+from proconsul.client.models import ACLLink
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.people import NAME, description_of
+from proconsul.domain.acl.ready_roles import READY_ROLES, ROLE_PREFIX, ReadyRole, dialling_role
+from proconsul.domain.acl.types import IDENTITY_NAME, POLICY_MANAGEMENT_ID
+from proconsul.domain.mesh.ca.people import PersonList, PersonRemovalReport, PersonSummary
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
+from proconsul.util.printable import printable
+
+IDENTITY_CHARS_MAX = 100
+"""The name of its policy must fit into 128 characters."""
+_IDENTITY_FLAG = strings_flag(
+    "identity", "A name under which the role dials, instead of `people`. May be repeated."
+)
+
+
+@command(
+    string_flag("role", "One of read, dial and admin. Default: read, or dial with -identity."),
+    _IDENTITY_FLAG,
+    string_flag("expires", "The token's lifetime, such as 8h or 30d. Default: 90d.", "90d"),
+    arrival.WAIT_FLAG,
+    JSON_FLAG,
+    *CLIENT_FLAGS,
+    usage="[options] NAME",
+)
+def add(parsed: Parsed) -> int:
+    """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
+    reports, `dial` can also run `connect dial`, and `admin` can do everything. Intentions decide
+    what an identity may reach. Her earlier tokens stay valid. It needs acl = "write".
+
+    $ proconsul people add ada
+    $ proconsul people add -role dial -identity support grace@example.com
+    """
+    name = _name(parsed)
+    roles = _chosen_roles(parsed)
+    expires_ns = lifetime_ns(parsed["expires"])
+    client = connect(parsed)
+    with error_prefix(f"Error adding {name}"):
+        links = [_ensure_role(client, role) for role in roles]
+        token = client.acl.create_token(
+            description=description_of(name), roles=links, expiration_ttl=expires_ns
+        )
+    out_result(parsed, token.raw, token.secret_id)
+    err(f"==> {name} has the role {' and '.join(role.name for role in roles)}.")
+    err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
+    err(f"==> It lasts {parsed['expires']}. To end her access, run `proconsul people remove {name}`.")
+    return arrival.await_on_request(parsed, client, arrival.TOKENS)
+
+
+@command(_IDENTITY_FLAG, JSON_FLAG, *CLIENT_FLAGS)
+def create_roles(parsed: Parsed) -> None:
+    """Creates the roles people-read, people-dial and people-admin, for the binding rules of an
+    auth method. Each -identity gets a further role that dials. It needs acl = "write".
+
+    $ proconsul people roles -identity support
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    roles = dict.fromkeys((*READY_ROLES, *_dialling_roles(parsed)))
+    client = connect(parsed)
+    with error_prefix("Error creating the roles"):
+        document = {role.name: _ensure_role(client, role).id for role in roles}
+    rows = ([role.name, role.description] for role in roles)
+    out_result(parsed, document, "".join(table(["Role", "Permissions"], rows)))
+
+
+@command(JSON_FLAG, *CLIENT_FLAGS)
+def list_all(parsed: Parsed) -> None:
+    """Lists the people with their roles and their last sign-in. A person without a token stays
+    listed if the primary has signed a certificate for her. It needs acl = "read".
+
+    $ proconsul people list
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    with error_prefix("Error listing people"):
+        document = connect(parsed).operator.people().raw
+    people = decode_report(document, PersonList).people
+    head = ["Name", "Roles", "Tokens", "Last sign-in", "Provider", "Has dialled as"]
+    text = "".join(table(head, map(_cells, people))) if people else "Nobody is listed."
+    out_result(parsed, document, text)
+
+
+def _cells(person: PersonSummary) -> list[str]:
+    return [
+        person.name,
+        ",".join(person.roles),
+        str(person.tokens),
+        person.last_sign_in,
+        ",".join(person.auth_methods),
+        ",".join(person.identities),
+    ]
+
+
+@command(
+    bool_flag("dry-run", "Print what would happen, and change nothing."),
+    bool_flag("keep-connections", "Close no open connections, not even hers."),
+    arrival.WAIT_FLAG,
+    JSON_FLAG,
+    *CLIENT_FLAGS,
+    usage="[options] NAME",
+)
+def remove(parsed: Parsed) -> int:
+    """Deletes a person's tokens, and makes proxies refuse her certificates. It closes the open
+    connections of every identity for which she has had a certificate, also those of her
+    colleagues. It needs acl = "write", and the primary must be reachable.
+
+    $ proconsul people remove ada
+    """
+    arrival.refuse_with_dry_run(parsed)
+    name = _name(parsed)
+    client = connect(parsed)
+    keeps = parsed["keep-connections"]
+    send = partial(client.operator.remove_person, name=name, keep_connections=keeps)
+    with error_prefix(f"Error removing {name}", ApiError):
+        document = send(dry_run=True).raw
+        if not wants_json(parsed):
+            out(_describe_connections(decode_report(document, PersonRemovalReport).person, keeps))
+        if not parsed["dry-run"]:
+            document = send().raw
+    lines = _outcome(decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"])
+    text = "\n".join(map(printable, lines))
+    return arrival.conclude(parsed, client, None if parsed["dry-run"] else arrival.MEMBERSHIP, document, text)
+
+
+def _describe_connections(person: PersonSummary, keeps: bool) -> str:
+    if keeps:
+        return "OPEN CONNECTIONS STAY, also hers. To close them, repeat this without -keep-connections."
+    known = f" The primary knows of: {', '.join(person.identities)}." if person.identities else ""
+    return (
+        f"This closes the OPEN CONNECTIONS of every identity for which {person.name} has had a certificate,\n"
+        "also those of colleagues and those that a wildcard allows. If a branch has signed one, all\n"
+        "connections from there to other sites are closed, too. The others can connect again immediately.\n"
+        f"-keep-connections avoids that.{printable(known)}"
+    )
+
+
+def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
+    person = report.person
+    verb = "Removed" if is_done else "This would remove"
+    yield f"{verb} {person.name}, with her certificates and her tokens ({person.tokens})."
+    if not person.last_sign_in:
+        yield "The primary knows no token and no certificate of hers. Check the spelling of the name."
+    if report.providers:
+        yield (
+            f"She CAN SIGN IN AGAIN with the auth method {', '.join(report.providers)}, as long as its"
+            " provider accepts her. Disable her account there first."
+        )
+    if report.outdated:
+        yield (
+            f"Servers in {', '.join(report.outdated)} have to be upgraded. Until then, her certificates"
+            " may work there until they expire, and her connections may stay open."
+        )
+    if not is_done:
+        yield "Nothing was changed."
+
+
+def _name(parsed: Parsed) -> str:
+    name = only_argument(parsed, "person").lower()
+    if not NAME.fullmatch(name):
+        raise UsageError("A name has up to 128 letters, digits and . _ + @ -, such as ada@example.com")
+    return name
+
+
+def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
+    identities = list(dict.fromkeys(parsed["identity"]))
+    if not all(IDENTITY_NAME.fullmatch(name) and len(name) <= IDENTITY_CHARS_MAX for name in identities):
+        raise UsageError("-identity needs a name of lowercase letters, digits, - and _")
+    return list(map(dialling_role, identities))
+
+
+def _chosen_roles(parsed: Parsed) -> list[ReadyRole]:
+    word = parsed["role"].removeprefix(ROLE_PREFIX)
+    if dialling := _dialling_roles(parsed):
+        if word not in ("", "dial"):
+            raise UsageError("-identity applies only to the role dial")
+        return dialling
+    if chosen := [role for role in READY_ROLES if role.name == ROLE_PREFIX + (word or "read")]:
+        return chosen
+    raise UsageError("-role must be read, dial or admin")
+
+
+def _ensure_role(client: Client, wanted: ReadyRole) -> ACLLink:
+    """Creates the role if it is missing. An existing one may have been edited, which only causes a note."""
+    primary = client.acl.replication().source_datacenter  # A secondary's copy may be out of date.
+    policy_id = _ensure_policy(client, wanted, primary)
+    role = client.acl.role_by_name(wanted.name, dc=primary) or client.acl.create_role(
+        name=wanted.name, description=wanted.description, policies=[ACLLink(id=policy_id)]
+    )
+    has_identities = role.service_identities or role.node_identities or role.templated_policies
+    if has_identities or [link.id for link in role.policies] != [policy_id]:
+        err(f"Note: The role {role.name} was edited. See `proconsul acl role read -name {role.name}`.")
+    return ACLLink(id=role.id)
+
+
+def _ensure_policy(client: Client, wanted: ReadyRole, primary: str) -> str:
+    """Returns the ID of the role's policy. Raises `CommandError` if it has other rules than its name says."""
+    if wanted.rules is None:
+        return POLICY_MANAGEMENT_ID
+    # Consul 1.8 responds to an unknown name with 403, as it does to an unknown token.
+    exists = any(listed.name == wanted.name for listed in client.acl.policies(dc=primary))
+    policy = client.acl.policy_by_name(wanted.name, dc=primary) if exists else None
+    if policy is None:
+        policy = client.acl.create_policy(name=wanted.name, description=wanted.description, rules=wanted.rules)
+    if policy.rules != wanted.rules:
+        raise CommandError(
+            f"the policy {wanted.name} was edited, so it may allow more than its name says. Restore its"
+            " rules, or rename it and its role, and repeat this"
+        )
+    return policy.id

@@ -1,0 +1,46 @@
+"""The three ready roles of people (ADR 97). This module does no I/O.
+
+Their rules deny almost nothing, because a denial would win over the other roles of a person in several groups.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+ROLE_PREFIX = "people-"
+READ_ROLE = "people-read"
+DIAL_ROLE = "people-dial"
+ADMIN_ROLE = "people-admin"
+DEFAULT_IDENTITY = "people"
+
+# Without the denial, the private keys in config entries would be readable.
+_READ_RULES = """\
+keyring = "deny"
+operator = "read"
+node_prefix "" { policy = "read" }
+query_prefix "" { policy = "read" }
+service_prefix "" { policy = "read", intentions = "read" }
+session_prefix "" { policy = "read" }
+"""
+
+
+class ReadyRole(NamedTuple):
+    """A role, and the rules of the policy that has the same name. None stands for `global-management`."""
+
+    name: str
+    description: str
+    rules: str | None
+
+
+def dialling_role(identity: str) -> ReadyRole:
+    """Returns the role that reads, and dials as one identity. The caller has checked that name."""
+    name = DIAL_ROLE if identity == DEFAULT_IDENTITY else f"{DIAL_ROLE}-{identity}"
+    rules = f'{_READ_RULES}dial "{identity}" {{ policy = "write" }}\n'
+    return ReadyRole(name, f"Reads, and dials as {identity}", rules)
+
+
+READY_ROLES = (
+    ReadyRole(READ_ROLE, "Reads the reports, the catalog and the config entries", _READ_RULES),
+    dialling_role(DEFAULT_IDENTITY),
+    ReadyRole(ADMIN_ROLE, "Administers everything", None),
+)

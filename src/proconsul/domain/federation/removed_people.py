@@ -1,0 +1,109 @@
+"""The rows of the membership record about removed people (ADR 97).
+
+They are revocations of the kind `token`, so 0.3.0 stores them and passes them on. No branch gets or reports them.
+
+    subject                                      meaning
+    person/NAME/TIME                             her tokens until TIME (Unix ns) and their leaves have ended
+    person/NAME/TIME/service/IDENTITY            that closes the connections of this identity
+    person/NAME/TIME/branch/BRANCH/INCARNATION   that closes the connections from this branch
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+from urllib.parse import quote, unquote
+
+from proconsul.domain.acl.people import NAME, person_of
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import Revocation, Revoked
+from proconsul.domain.federation.row_maps import grouped, lookup
+from proconsul.domain.mesh.ca.anchors import RemovedPerson, person_tag
+
+PEOPLE_MAX = 128
+"""How many of the last removed people the anchors exclude. Machines have limits of their own."""
+REMOVALS_MAX = 8
+"""How many removals of one person count. Her leaves from before her first one are always excluded."""
+_KEEPS = "keep-connections"
+_SUBJECT = re.compile(
+    rf"person/(?P<name>{NAME.pattern})/(?P<at_ns>[0-9]{{1,19}})"
+    r"(/service/(?P<service>[^/]+)|/branch/(?P<branch>[^/]+)/(?P<incarnation>[0-9]{1,10}))?"
+)
+
+
+class PersonRemoval(NamedTuple):
+    """One removal of one person."""
+
+    name: str
+    at_ns: int
+
+    def row(self, *, closes: bool = True) -> Revocation:
+        return self._row("", "" if closes else _KEEPS)
+
+    def cutoff_of_service(self, identity: str) -> Revocation:
+        """Returns the row that closes the connections of an identity, given by its folded name or `*`."""
+        return self._row(f"/service/{quote(identity, safe='', errors='replace').lower()}")
+
+    def cutoff_of_branch(self, branch: str, incarnation: int) -> Revocation:
+        return self._row(f"/branch/{branch}/{incarnation}")
+
+    def _row(self, suffix: str, reason: str = "") -> Revocation:
+        subject = f"person/{self.name}/{self.at_ns}{suffix}"
+        return Revocation(Revoked.TOKEN, subject, self.at_ns // 10**9, reason)
+
+
+def removed_name(row: Revocation) -> str:
+    """Returns the person whom a row removes. It is empty for all other rows, including cutoffs."""
+    found = _parse(row)
+    return found["name"] if found and not (found["service"] or found["branch"]) else ""
+
+
+def _parse(row: Revocation) -> re.Match[str] | None:
+    return _SUBJECT.fullmatch(row.subject) if row.kind is Revoked.TOKEN else None
+
+
+def _is_cutoff(row: Revocation) -> bool:
+    return bool(_parse(row)) and not removed_name(row)
+
+
+def removals_of(record: Membership, name: str) -> RemovedPerson:
+    """Returns the removals of a person, of which there may be none."""
+    rows = lookup(record.revocations, removed_name, name)
+    closes = {int(row.subject.rpartition("/")[2]): row.reason != _KEEPS for row in rows}
+    closed_ns = max(filter(closes.get, closes), default=0)
+    return RemovedPerson(person_tag(name), tuple(sorted(closes)[-REMOVALS_MAX:]), closed_ns)
+
+
+def latest_removed(record: Membership) -> tuple[RemovedPerson, ...]:
+    """Returns the people whom the anchors exclude, the latest last."""
+    names = filter(None, grouped(record.revocations, removed_name))
+    people = [removals_of(record, name) for name in names]
+    return tuple(sorted(people, key=lambda row: (row.latest_ns, row.tag))[-PEOPLE_MAX:])
+
+
+def is_of_removed_person(record: Membership, token: ACLToken) -> bool:
+    """Returns True if a token is from before its owner's removal. A restore can bring such a token back."""
+    name = person_of(token)
+    return bool(name) and token.created_ns <= removals_of(record, name).latest_ns != 0
+
+
+def service_cutoffs(record: Membership, here: str) -> Counter[str]:
+    """Counts the removals that close the connections of each identity."""
+    return Counter(unquote(row["service"]) for row in _cutoffs(record, here) if row["service"])
+
+
+def branch_cutoffs(record: Membership, here: str) -> Counter[tuple[str, int]]:
+    """Counts the removals that close the connections from each incarnation of a branch."""
+    rows = _cutoffs(record, here)
+    return Counter((row["branch"], int(row["incarnation"])) for row in rows if row["branch"])
+
+
+def _cutoffs(record: Membership, here: str) -> Iterator[re.Match[str]]:
+    """A cutoff waits for its removal, or she could connect again. A branch has that in its anchors."""
+    for found in filter(None, map(_parse, lookup(record.revocations, _is_cutoff, True))):
+        removal = PersonRemoval(found["name"], int(found["at_ns"]))
+        if removal.row().id in record.revocations or record.roles.is_branch(here):
+            yield found

@@ -1,0 +1,73 @@
+"""What a datacenter remembers of the leaves of people, and the messages of `people` commands (ADR 97)."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.options import WriteRequest
+from proconsul.domain.system_metadata import Record
+
+
+class CertifiedPerson(Struct, frozen=True):
+    """The leaves that one datacenter has signed for a person. It outlasts her tokens, until her removal."""
+
+    name: str
+    identities: tuple[str, ...] = ()
+    """The folded names, or only `*` if there are too many."""
+    auth_methods: tuple[str, ...] = ()
+    signed_in_ns: int = 0
+    """The creation of the newest token that has got a leaf."""
+    closed_ns: int = 0
+    """The last of her removals for which no connection remains to be closed, or 0."""
+
+
+CERTIFIED_PEOPLE = Record("certified-person", CertifiedPerson)
+"""By the person's name."""
+
+
+class PersonSummary(GoStruct, frozen=True):
+    """A person, as her tokens and the primary's leaves show her."""
+
+    name: str = ""
+    roles: tuple[str, ...] = ()
+    tokens: int = 0
+    last_sign_in: str = ""
+    """The creation of her newest known token, in RFC 3339."""
+    auth_methods: tuple[str, ...] = ()
+    identities: tuple[str, ...] = ()
+    """The names for which the primary has signed her leaves. Other datacenters may know more."""
+
+
+class PersonList(GoStruct, frozen=True):
+    """The response of `People.List`."""
+
+    people: tuple[PersonSummary, ...] = ()
+
+
+class RemovePersonRequest(WriteRequest, frozen=True):
+    """The request of `People.Remove`."""
+
+    datacenter: str = ""
+    name: str = ""
+    keep_connections: bool = False
+    dry_run: bool = False
+
+
+class PersonRemovalReport(GoStruct, frozen=True):
+    """What a removal has done, or would do."""
+
+    person: PersonSummary = PersonSummary()
+    """As she was before. She has no `last_sign_in` if the primary knew nothing of her."""
+    providers: tuple[str, ...] = ()
+    """The auth methods with which she may be able to sign in again."""
+    outdated: tuple[str, ...] = ()
+    """The datacenters with servers that do not enforce the removal."""
+
+
+class BranchCutoffRequest(WriteRequest, frozen=True):
+    """A branch reports that it has signed leaves for the person who was removed at `at_ns`."""
+
+    datacenter: str = ""
+    name: str = ""
+    at_ns: int = 0

@@ -1,0 +1,129 @@
+"""`People.*`: lists and removes people in the primary (ADR 97).
+
+A person is whoever has a token with her description, or has got a leaf here since her last removal.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from itertools import filterfalse
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.people import NAME, person_of
+from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.removed_people import PersonRemoval, removals_of
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca import people as p
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.system import AclSystem
+from proconsul.server.reads import RequestError
+from proconsul.state.table import AUTH_METHODS, TOKENS
+
+log = logging.getLogger("proconsul.acl")
+
+
+class _People:
+    def __init__(self, system: AclSystem) -> None:
+        self._system = system
+        self._context = system.context
+
+    async def list_all(self, _request: DCSpecificRequest, call: Call) -> p.PersonList:
+        call.authorizer.require("acl:read")
+        tokens = await self._tokens()
+        certified = self._context.store.metadata.all(p.CERTIFIED_PEOPLE).value
+        record = self._context.membership.refresh()
+        names = tokens.keys() | {
+            row.name for row in certified if row.signed_in_ns > removals_of(record, row.name).latest_ns
+        }
+        people = (self._summarize(name, tokens[name]) for name in sorted(names))
+        return p.PersonList(tuple(person for person in people if person.last_sign_in))
+
+    async def remove(self, request: p.RemovePersonRequest, call: Call) -> p.PersonRemovalReport:
+        """It also removes a name that it does not know, since she may have had leaves in other sites."""
+        call.authorizer.require("acl:write")
+        name = request.name
+        if not NAME.fullmatch(name):
+            raise RequestError("that is no person's name: see `proconsul people list`")
+        tokens = (await self._tokens())[name]
+        if any(token.secret_id == request.token for token in tokens):
+            raise RequestError(f"{name} cannot remove herself: run this with another token")
+        person = self._summarize(name, tokens)
+        # A branch copies the exclusions from the primary, and an older one signs for no person.
+        outdated = self._context.replicas.datacenters_without(Capability.PEOPLE)
+        full_members = filterfalse(self._context.membership.roles.is_branch, outdated)
+        report = p.PersonRemovalReport(person, await self._providers(person), tuple(full_members))
+        if not request.dry_run:
+            await self._commit(name, tokens, closes=not request.keep_connections)
+            log.warning("an operator removed a person: name=%s", name)
+        return report
+
+    async def cut_off_branch(self, request: p.BranchCutoffRequest, call: Call) -> bool:
+        """Only a removal that closes connections counts, which bounds the rows that a branch can cause."""
+        if not call.branch:
+            raise PermissionDeniedError("only a branch reports its own connections")
+        record = self._context.membership.refresh()
+        removal = PersonRemoval(request.name, request.at_ns)
+        if record.revocations.get(removal.row().id) != removal.row():
+            return False
+        incarnation = record.roles.incarnation(call.branch)
+        await self._context.membership.commit(removal.cutoff_of_branch(call.branch, incarnation))
+        return True
+
+    async def _commit(self, name: str, tokens: Sequence[ACLToken], *, closes: bool) -> None:
+        """The record comes first, because it also ends the tokens if the leader fails before their deletion."""
+        context = self._context
+        previous_ns = removals_of(context.membership.refresh(), name).latest_ns
+        # An earlier leader's clock may have been ahead of ours.
+        at_ns = max(context.unix_ns(), previous_ns + 1, *(token.created_ns for token in tokens))
+        await context.membership.commit(PersonRemoval(name, at_ns).row(closes=closes))
+        if accessors := [token.accessor_id for token in (await self._tokens())[name]]:
+            await context.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(accessors))
+
+    async def _tokens(self) -> defaultdict[str, list[ACLToken]]:
+        """Returns the stored tokens of each person, including expired and revoked ones."""
+        found = defaultdict[str, list[ACLToken]](list)
+        query = self._system.rows.all(TOKENS, lambda token: bool(person_of(token)))
+        for token in (await run_steps(query)).value:
+            found[person_of(token)].append(token)
+        return found
+
+    def _summarize(self, name: str, stored: Sequence[ACLToken]) -> p.PersonSummary:
+        context = self._context
+        tokens = [token for token in stored if not context.membership.ledger.is_revoked(token)]
+        valid = [token for token in tokens if not token.is_expired(context.unix_ns())]
+        certified = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value or p.CertifiedPerson(name)
+        signed_in_ns = max([certified.signed_in_ns, *(token.created_ns for token in tokens)])
+        signed_in = datetime.fromtimestamp(signed_in_ns // 10**9, UTC)
+        auth_methods = {*certified.auth_methods, *(token.auth_method for token in tokens)}
+        return p.PersonSummary(
+            name=name,
+            roles=tuple(sorted({link.name for token in valid for link in token.roles or ()})),
+            tokens=len(valid),
+            last_sign_in=f"{signed_in:%Y-%m-%dT%H:%M:%SZ}" if signed_in_ns > 0 else "",
+            auth_methods=tuple(sorted(auth_methods - {""})),
+            identities=certified.identities,
+        )
+
+    async def _providers(self, person: p.PersonSummary) -> tuple[str, ...]:
+        """Returns her auth methods that still exist. If nothing is known of her, any provider may be hers."""
+        rows = (await run_steps(self._system.rows.all(AUTH_METHODS, lambda _: True))).value
+        if person.last_sign_in:
+            return tuple(row.name for row in rows if row.name in person.auth_methods)
+        return tuple(row.name for row in rows if row.type == "oidc")
+
+
+def endpoints(system: AclSystem) -> list[Endpoint]:
+    people = _People(system)
+    return [
+        Endpoint(methods.PEOPLE_LIST, Cost.ROWS, people.list_all, system.check),
+        Endpoint(methods.PEOPLE_REMOVE, Cost.WRITE, people.remove, system.check),
+        Endpoint(methods.PEOPLE_CUT_OFF_BRANCH, Cost.WRITE, people.cut_off_branch, needs_token=False),
+    ]

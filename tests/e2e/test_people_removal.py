@@ -1,0 +1,79 @@
+"""A person dials a shop behind NAT from a client, and real Envoys end that when she is removed (ADR 97)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from proconsul.mesh.envoy.names import caller_hints
+from tests.e2e.setup_federation import Node
+from tests.e2e.test_dial_from_a_client import ECHO, _add, _join
+from tests.e2e.typed_machines import only_gateways, some_machines
+from tests.support import peers
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+
+SAVED_CALL = """python3 -S -c '
+import json, socket, ssl, sys
+leaf = json.load(open(sys.argv[1]))
+with open("saved.pem", "w") as file:
+    file.write(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+context = ssl._create_unverified_context(certfile="saved.pem")
+name = "ssh.default.shop2.internal." + leaf["ServiceURI"].split("/")[2]
+context.set_alpn_protocols(sys.argv[2:])
+try:
+    with context.wrap_socket(socket.create_connection(("10.9.0.1", 8443), 9), server_hostname=name) as call:
+        call.send(b"saved\\n")
+        print(call.recv(99) or "refused")
+except OSError as error:
+    print("refused", error)
+'"""
+SAVE = """python3 -S -c '
+import sys, urllib.request
+token = open(sys.argv[1] + ".token").read().strip()
+url = "http://127.0.0.1:8500/v1/agent/connect/ca/leaf/people"
+request = urllib.request.Request(url, headers={"X-Consul-Token": token})
+open(sys.argv[1] + ".json", "wb").write(urllib.request.urlopen(request).read())
+'"""
+
+
+def _dial(person: str) -> str:
+    return f"proconsul connect dial -token-file {person}.token -service people ssh.shop2"
+
+
+def test_her_open_connection_ends_and_her_saved_certificate_is_refused(tmp_path: Path) -> None:
+    peers.namespaces()
+    hints = " ".join(caller_hints("people", "dc1"))
+    with some_machines(tmp_path, (1, 2, 3), only_gateways((1, 2))) as shells:
+        hub = Node(shells[0], "dc1", "s1", "server,gateway")
+        desk = Node(shells[1], "dc1", "desk", "client")
+        shop = Node(shells[2], "shop2", "box", "server,gateway")
+        for shell in shells:
+            shell.types(f"PATH={Path(peers.envoy()).parent}:$PATH")
+        assert not hub.set_up()
+        hub.run("export CONSUL_HTTP_TOKEN=$(cat own/config/tokens/management)")
+        hub.wait_until_ready()
+        _join(hub, shop, "-branch -outbound-only -service ssh")
+        _join(hub, desk, "-role client")
+        shop.run(f"{ECHO} > echo.log 2>&1 &")
+        _add(shop, "ssh -port 2222 -protocol tcp")
+        hub.run("proconsul intention create dc:dc1/people ssh")
+        for person in "ada", "bob":
+            secret = hub.run(f"proconsul people add -role dial {person} 2> /dev/null").strip()
+            desk.run(f"echo {secret} > {person}.token")
+            desk.until(f"echo ready | {_dial(person)}", "shop2 ready")
+            desk.run(f"{SAVE} {person}")
+        desk.run(f"mkfifo input; {_dial('ada')} < input > session 2>&1 & exec 7> input")
+        desk.until("echo first >&7; cat session", "shop2 first")
+        assert "shop2 saved" in desk.run(f"{SAVED_CALL} ada.json {hints}")
+
+        assert "Arrived in 2 of 2 sites" in hub.run("proconsul people remove -wait 30s ada")
+        desk.until(f"{SAVED_CALL} ada.json {hints}", "refused")
+        desk.run("trap '' PIPE")
+        answered = "echo again >&7; sleep 2; grep -c again session"
+        desk.run(f"for _ in $(seq 12); do n=$({answered}); [ $n = $({answered}) ] && break; done 2> /dev/null; true")
+        assert "shop2 last" not in desk.run("(echo last >&7) 2> /dev/null; sleep 2; cat session")
+        assert "refused" in desk.run(f"{SAVED_CALL} ada.json")
+        assert "shop2 saved" in desk.run(f"{SAVED_CALL} bob.json {hints}")
+        assert "shop2 hello" in desk.run(f"echo hello | {_dial('bob')}")

@@ -1,0 +1,157 @@
+"""People get short, marked certificates, and a removal ends them in every site (ADR 97)."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.domain.mesh.ca.types import IssuedCert
+from proconsul.mesh.envoy.names import datacenter_hint, source_hint
+from proconsul.pki.anchors import markers_in
+from proconsul.pki.certificates import facts_of
+from tests.sim.federation.layouts import (
+    clients_in_both,
+    hub_and_branch,
+    one_server,
+    server_and_client,
+    starts_from,
+)
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.forger import HeldCall, stolen_leaf
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import AddedService
+
+ENDED_S = 5
+PEOPLE = source_hint("people")
+LEAF = "/v1/agent/connect/ca/leaf"
+
+
+def add(machine: Machine, arguments: str) -> str:
+    """Returns the secret of a new token."""
+    return machine.run(f"people add -wait 10s {arguments}").splitlines()[0]
+
+
+def leaf_of(machine: Machine, secret: str, identity: str = "people") -> IssuedCert:
+    leaf = machine.get(f"{LEAF}/{identity}", machine.federation.secret_in(machine.datacenter, secret))
+    return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
+
+
+def delete_token(server: Machine, secret: str) -> None:
+    """Has the effect of a logout."""
+    server.run(f"acl token delete -id {server.get('/v1/acl/token/self', secret)['AccessorID']}")
+
+
+@starts_from(clients_in_both)
+def test_a_removal_after_a_logout_ends_her_calls_and_colleagues_reconnect(federation: Federation) -> None:
+    s1 = federation["s1"]
+    desk = federation["c2"]
+    ssh = AddedService(federation["c1"], "ssh")
+    web = AddedService(desk, "web")
+    for source in "people", "web":
+        s1.run(f"intention create {source} ssh")
+    ada = add(desk, "-role dial ada")
+    saved = leaf_of(desk, ada)
+    of_colleague = leaf_of(desk, add(desk, "-role dial bob"))
+    held = federation.until(lambda: HeldCall(saved, ssh, PEOPLE))
+    unrelated = HeldCall(stolen_leaf(web), ssh, source_hint("web"))
+    anchors = s1.get("/v1/agent/connect/ca/anchors")
+
+    delete_token(s1, ada)
+    federation.sleep(ENDED_S)
+    assert held
+    assert s1.get("/v1/agent/connect/ca/anchors") == anchors
+
+    output = desk.run("people remove ada")
+    assert output.startswith("This closes the OPEN CONNECTIONS")
+    assert "Arrived in 2 of 2 sites" in output
+    federation.sleep(ENDED_S)
+    assert not any([held, HeldCall(saved, ssh, PEOPLE), HeldCall(saved, ssh)])
+    assert all([unrelated, HeldCall(of_colleague, ssh, PEOPLE)])
+
+    assert HeldCall(leaf_of(desk, add(desk, "-role dial ada")), ssh, PEOPLE)
+    assert not HeldCall(saved, ssh, PEOPLE)
+
+
+@pytest.mark.parametrize("signer", ["s1", "t1"])
+@starts_from(hub_and_branch)
+def test_a_removal_holds_on_both_sides_of_a_branchs_border(federation: Federation, signer: str) -> None:
+    s1 = federation["s1"]
+    home = federation[signer].datacenter
+    callees = AddedService(s1, "db"), AddedService(federation["t1"], "till")
+    for callee in callees:
+        s1.run(f"intention create dc:{home}/people {callee.name}")
+
+    def calls(leaf: IssuedCert) -> list[HeldCall]:
+        return [HeldCall(leaf, callee, datacenter_hint(home)) for callee in callees]
+
+    for _ in range(2):
+        saved = leaf_of(federation[signer], add(s1, "-role dial ada"))
+        federation.until(lambda leaf=saved: all(calls(leaf)), ENDED_S)
+        held = calls(saved)
+        s1.run("people remove ada")
+        federation.sleep(ENDED_S)
+        assert not any([*held, *calls(saved)])
+
+
+@starts_from(server_and_client)
+def test_a_removal_can_keep_connections_and_outlasts_a_restore(federation: Federation) -> None:
+    s1 = federation["s1"]
+    ssh = AddedService(s1, "ssh")
+    s1.run("intention create people ssh")
+    ada = add(s1, "-role dial ada")
+    snapshot = federation.snapshot("dc1")
+    saved = leaf_of(federation["c1"], ada)
+    held = federation.until(lambda: HeldCall(saved, ssh, PEOPLE))
+    assert "ada" in s1.run("people list")
+
+    assert "STAY" in s1.run("people remove -keep-connections ada")
+    s1.run(f"snapshot restore {snapshot}")
+    federation.sleep(ENDED_S)
+    assert held
+    assert not HeldCall(saved, ssh, PEOPLE)
+    assert s1.http("GET", "/v1/catalog/nodes", token=ada).status == 403
+    assert "ada" not in s1.run("people list")
+
+    s1.run("people remove ada")
+    federation.sleep(ENDED_S)
+    assert not held
+
+
+@starts_from(one_server)
+def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(federation: Federation) -> None:
+    s1 = federation["s1"]
+    for arguments, life_s in ("-role dial", 3600), ("-role admin", 3600), ("-role dial -expires 5m", 360):
+        pem = leaf_of(s1, add(s1, f"{arguments} ada")).cert_pem
+        validity = facts_of(pem).validity
+        assert life_s - 10 < validity.ends_s - validity.begins_s <= life_s
+        assert any(marker.endswith("@people.invalid") for marker in markers_in(pem))
+
+
+@starts_from(one_server)
+def test_the_role_that_dials_gives_no_leaf_to_a_token_that_names_nobody(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.run("people roles")
+    for token in {"Description": "ada"}, {"Description": "person ada", "Local": True}:
+        body = token | {"Roles": [{"Name": "people-dial"}]}
+        secret = s1.http("PUT", "/v1/acl/token", body).json()["SecretID"]
+        assert s1.http("GET", f"{LEAF}/people", token=secret).status == 403
+
+
+@starts_from(one_server)
+def test_each_role_reads_the_reports_and_only_the_administrator_removes(federation: Federation) -> None:
+    s1 = federation["s1"]
+    secrets = {role: add(s1, f"-role {role} {role}") for role in ("read", "dial", "admin")}
+    for secret in secrets.values():
+        s1.run("federation status", token=secret)
+    assert s1.http("GET", f"{LEAF}/people", token=secrets["read"]).status == 403
+    assert s1.http("GET", f"{LEAF}/web", token=secrets["dial"]).status == 403
+    for command in "people list", "people remove read", "people add eve":
+        assert "denied" in s1.try_run(command, token=secrets["dial"]).output
+    assert "herself" in s1.try_run("people remove admin", token=secrets["admin"]).output
+    assert "Nothing was changed" in s1.run("people remove -dry-run read")
+    s1.run("people remove dial", token=secrets["admin"])
+    people = s1.get("/v1/operator/people")["People"]
+    assert [(row["Name"], row["Roles"]) for row in people] == [
+        ("admin", ["people-admin"]),
+        ("read", ["people-read"]),
+    ]
+    assert "person dial" not in s1.run("acl token list")
