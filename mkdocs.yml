@@ -86,6 +86,7 @@ nav:
           - Add and remove datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
+          - Add and remove people: how-to/people.md
           - Read replicas: how-to/read-replicas.md
           - Hub and spoke, and detours: how-to/relays.md
           - Branches: how-to/branches.md

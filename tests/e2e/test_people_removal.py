@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
 
+REMOVAL_S = 30
 SAVED_CALL = """python3 -S -c '
 import json, socket, ssl, sys
 leaf = json.load(open(sys.argv[1]))
@@ -64,16 +66,23 @@ def test_her_open_connection_ends_and_her_saved_certificate_is_refused(tmp_path:
             desk.run(f"echo {secret} > {person}.token")
             desk.until(f"echo ready | {_dial(person)}", "shop2 ready")
             desk.run(f"{SAVE} {person}")
-        desk.run(f"mkfifo input; {_dial('ada')} < input > session 2>&1 & exec 7> input")
+        desk.run(
+            f"mkfifo input; ({_dial('ada')}; echo has ended) < input > session 2>&1 & exec 7> input"
+        )
         desk.until("echo first >&7; cat session", "shop2 first")
         assert "shop2 saved" in desk.run(f"{SAVED_CALL} ada.json {hints}")
 
+        upstream = "-service people -upstream ssh.shop2:5432"
+        desk.run(
+            f"proconsul connect proxy -token-file bob.token {upstream} > proxy.log 2>&1 7>&- &"
+        )
+        desk.until("(exec 8<> /dev/tcp/127.0.0.1/5432; echo up >&8; head -1 <&8)", "shop2 up")
+
+        began = time.monotonic()
         assert "Arrived in 2 of 2 sites" in hub.run("proconsul people remove -wait 30s ada")
-        desk.until(f"{SAVED_CALL} ada.json {hints}", "refused")
-        desk.run("trap '' PIPE")
-        answered = "echo again >&7; sleep 2; grep -c again session"
-        desk.run(f"for _ in $(seq 12); do n=$({answered}); [ $n = $({answered}) ] && break; done 2> /dev/null; true")
-        assert "shop2 last" not in desk.run("(echo last >&7) 2> /dev/null; sleep 2; cat session")
+        desk.until("(echo again >&7) 2> /dev/null; cat session", "has ended")
+        assert "refused" in desk.run(f"{SAVED_CALL} ada.json {hints}")
+        assert time.monotonic() - began < REMOVAL_S
         assert "refused" in desk.run(f"{SAVED_CALL} ada.json")
         assert "shop2 saved" in desk.run(f"{SAVED_CALL} bob.json {hints}")
         assert "shop2 hello" in desk.run(f"echo hello | {_dial('bob')}")

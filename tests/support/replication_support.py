@@ -88,7 +88,7 @@ class Datacenter(ServerInMemory):
         self.resolve_token_later = tokens.resolve
         self._subsystems = [
             access_control(context, tokens),
-            certificate_authority(context, None),
+            certificate_authority(context, None, tokens),
             config_entries(context),
             intentions(context),
             federation_states(context, context, FederationStateAntiEntropy(context), None),

@@ -15,7 +15,16 @@ TASKS: dict[str, tuple[str, ...]] = {
     ),
     "Run applications": ("services", "intention", "config", "kv", "catalog", "connect", "maint"),
     "Manage sites and machines": ("federation", "machines", "peering", "members"),
-    "Control access": ("people", "acl", "login", "logout", "certificates", "tls", "keyring", "keygen"),
+    "Control access": (
+        "people",
+        "acl",
+        "login",
+        "logout",
+        "certificates",
+        "tls",
+        "keyring",
+        "keygen",
+    ),
     "Find faults": ("mesh", "troubleshoot", "monitor", "debug", "info", "rtt", "version"),
     "Back up and recover": (
         "snapshot",

@@ -101,7 +101,11 @@ class ReplicaTracker:
         """Returns the datacenters in which a known server lacks a capability."""
         names = self._router.datacenters()
         return tuple(
-            sorted(name for name in names if not all(row.has(needed) for row in self._router.servers(name)))
+            sorted(
+                name
+                for name in names
+                if not all(row.has(needed) for row in self._router.servers(name))
+            )
         )
 
     def primary(self) -> ServerSet:

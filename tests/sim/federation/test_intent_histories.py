@@ -25,6 +25,13 @@ SHORT = History.parse(
     " promote dc2 +3; put dc1 prices/eu/milk 3 +0; put dc2 prices/eu/milk 4 +0"
 )
 """It meets each of the planted faults."""
+WITH_PEOPLE = History.parse(
+    "500000 single:relay single:relay single:branch:outbound-only;"
+    " write dc1 db *=allow branches:web=allow +0; add_person dc2 ada +3; add_person dc1 bob +3;"
+    " snapshot dc1 +0; dial dc2 ada +0; dial dc1 bob +0; leave dc3 cut +0; log_out ada +3;"
+    " remove_person dc2 ada +3; dial dc3 ada +0; come_back dc3 +3; restore dc1 0 +3; dial dc1 ada +0;"
+    " promote dc2 +3; add_person dc2 ada +3; dial dc3 ada +0; remove_person dc3 bob +0"
+)
 
 
 class Fault(NamedTuple):
@@ -52,6 +59,11 @@ def assert_passes(history: History) -> None:
 
 def test_each_command_of_a_short_history_has_its_effect() -> None:
     assert_passes(SHORT)
+
+
+@pytest.mark.slow
+def test_the_removal_of_a_person_outlasts_an_absence_a_restore_and_a_promotion() -> None:
+    assert_passes(WITH_PEOPLE)
 
 
 @pytest.mark.extended

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+from unittest import mock
+
 import pytest
 
-from proconsul.domain.mesh.ca.types import IssuedCert
+from proconsul.domain.mesh.ca.types import CASignRequest, IssuedCert
+from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
 from proconsul.pki.anchors import markers_in
 from proconsul.pki.certificates import facts_of
+from proconsul.rpc import methods
 from tests.sim.federation.layouts import (
     clients_in_both,
     hub_and_branch,
@@ -19,6 +25,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall, stolen_leaf
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
+from tests.support.simulation.thief import Thief
 
 ENDED_S = 5
 PEOPLE = source_hint("people")
@@ -31,7 +38,9 @@ def add(machine: Machine, arguments: str) -> str:
 
 
 def leaf_of(machine: Machine, secret: str, identity: str = "people") -> IssuedCert:
-    leaf = machine.get(f"{LEAF}/{identity}", machine.federation.secret_in(machine.datacenter, secret))
+    leaf = machine.get(
+        f"{LEAF}/{identity}", machine.federation.secret_in(machine.datacenter, secret)
+    )
     return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
 
 
@@ -41,7 +50,9 @@ def delete_token(server: Machine, secret: str) -> None:
 
 
 @starts_from(clients_in_both)
-def test_a_removal_after_a_logout_ends_her_calls_and_colleagues_reconnect(federation: Federation) -> None:
+def test_a_removal_after_a_logout_ends_her_calls_and_colleagues_reconnect(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
     desk = federation["c2"]
     ssh = AddedService(federation["c1"], "ssh")
@@ -73,7 +84,9 @@ def test_a_removal_after_a_logout_ends_her_calls_and_colleagues_reconnect(federa
 
 @pytest.mark.parametrize("signer", ["s1", "t1"])
 @starts_from(hub_and_branch)
-def test_a_removal_holds_on_both_sides_of_a_branchs_border(federation: Federation, signer: str) -> None:
+def test_a_removal_holds_on_both_sides_of_a_branchs_border(
+    federation: Federation, signer: str
+) -> None:
     s1 = federation["s1"]
     home = federation[signer].datacenter
     callees = AddedService(s1, "db"), AddedService(federation["t1"], "till")
@@ -117,9 +130,15 @@ def test_a_removal_can_keep_connections_and_outlasts_a_restore(federation: Feder
 
 
 @starts_from(one_server)
-def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(federation: Federation) -> None:
+def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
-    for arguments, life_s in ("-role dial", 3600), ("-role admin", 3600), ("-role dial -expires 5m", 360):
+    for arguments, life_s in (
+        ("-role dial", 3600),
+        ("-role admin", 3600),
+        ("-role dial -expires 5m", 360),
+    ):
         pem = leaf_of(s1, add(s1, f"{arguments} ada")).cert_pem
         validity = facts_of(pem).validity
         assert life_s - 10 < validity.ends_s - validity.begins_s <= life_s
@@ -127,7 +146,9 @@ def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(fe
 
 
 @starts_from(one_server)
-def test_the_role_that_dials_gives_no_leaf_to_a_token_that_names_nobody(federation: Federation) -> None:
+def test_the_role_that_dials_gives_no_leaf_to_a_token_that_names_nobody(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
     s1.run("people roles")
     for token in {"Description": "ada"}, {"Description": "person ada", "Local": True}:
@@ -136,12 +157,91 @@ def test_the_role_that_dials_gives_no_leaf_to_a_token_that_names_nobody(federati
         assert s1.http("GET", f"{LEAF}/people", token=secret).status == 403
 
 
+@starts_from(server_and_client)
+def test_a_modified_client_gets_no_other_identity_and_changes_nothing(
+    federation: Federation,
+) -> None:
+    s1, c1 = federation.machines.values()
+    secret = add(s1, "-role dial ada")
+    domain = s1.get("/v1/agent/connect/ca/roots")["TrustDomain"]
+    client = Thief(c1)
+
+    def signed(method: Any, **identity: Any) -> Any:
+        _, csr = signing_request(LeafRequest("dc1", **identity), domain)
+        request = CASignRequest(datacenter="dc1", csr=csr, token=secret)
+        return client.call(s1, method, request, client.identities[0])
+
+    leaf = signed(methods.CONNECT_CA_SIGN, service="people")
+    assert leaf.validity.ends_s - leaf.validity.begins_s <= 3600
+    others = (
+        {"service": "web"},
+        {"service": "People"},
+        {"agent": "c1"},
+        {"is_gateway": True},
+        {"is_server": True},
+    )
+    for method in methods.CONNECT_CA_SIGN, methods.CONNECT_CA_SIGN_INTERMEDIATE:
+        assert not any(signed(method, **identity) for identity in others)
+    for command in (
+        "acl token list", "acl token create -policy-name global-management", "intention create people db",
+        "services register -name people", "federation invite dc9", "machines grant c1 web", "keyring -list",
+        "connect ca get-config", "peering generate-token -name x", "kv put a b", "snapshot save x.snap",
+    ):  # fmt: skip
+        assert "denied" in c1.try_run(command, token=secret).output, command
+
+
+@starts_from(hub_and_branch)
+def test_a_sign_in_with_its_certificate_costs_an_idle_site_as_much_as_one_token(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    s1.run("people roles")
+
+    def changed_by(action: Callable[[], object]) -> set[str]:
+        """Returns the tables that change in the idle site, except for the periodic one."""
+        store = t1.agent.core.server.context.store
+        federation.sleep(ENDED_S)
+        before = dict(store.tables.index)
+        action()
+        federation.sleep(ENDED_S)
+        changed = {name for name, _ in store.tables.index.items() - before.items()}
+        return changed - {"coordinates"}
+
+    of_token = changed_by(lambda: s1.run("acl token create -role-name people-dial"))
+    record = s1.agent.core.server.context.membership.current
+    assert changed_by(lambda: leaf_of(s1, add(s1, "-role dial ada"))) == of_token == {"acl-tokens"}
+    assert s1.agent.core.server.context.membership.current == record
+
+
+@starts_from(hub_and_branch)
+def test_what_a_branch_signs_while_it_is_cut_off_ends_when_it_returns(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    till = AddedService(t1, "till")
+    s1.run("intention create dc:dc2/people till")
+    ada = add(s1, "-role dial ada")
+    federation.cut([s1], [t1])
+    federation.cut([t1], [s1])
+    assert "Not yet: dc2" in s1.run("people remove ada")
+    saved = leaf_of(t1, ada)
+    held = federation.until(lambda: HeldCall(saved, till, datacenter_hint("dc2")))
+    federation.heal()
+    federation.until(lambda: not held, 60)
+    assert not HeldCall(saved, till, datacenter_hint("dc2"))
+
+
 @starts_from(one_server)
-def test_each_role_reads_the_reports_and_only_the_administrator_removes(federation: Federation) -> None:
+def test_each_role_reads_the_reports_and_only_the_administrator_removes(
+    federation: Federation,
+) -> None:
     s1 = federation["s1"]
     secrets = {role: add(s1, f"-role {role} {role}") for role in ("read", "dial", "admin")}
     for secret in secrets.values():
         s1.run("federation status", token=secret)
+        with mock.patch("os.geteuid", return_value=1000):
+            for command in "status", "status dc1":
+                assert s1.try_run(command, token=secret).output.startswith("dc1")
     assert s1.http("GET", f"{LEAF}/people", token=secrets["read"]).status == 403
     assert s1.http("GET", f"{LEAF}/web", token=secrets["dial"]).status == 403
     for command in "people list", "people remove read", "people add eve":

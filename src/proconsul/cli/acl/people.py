@@ -64,7 +64,9 @@ def add(parsed: Parsed) -> int:
     out_result(parsed, token.raw, token.secret_id)
     err(f"==> {name} has the role {' and '.join(role.name for role in roles)}.")
     err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
-    err(f"==> It lasts {parsed['expires']}. To end her access, run `proconsul people remove {name}`.")
+    err(
+        f"==> It lasts {parsed['expires']}. To end her access, run `proconsul people remove {name}`."
+    )
     return arrival.await_on_request(parsed, client, arrival.TOKENS)
 
 
@@ -141,7 +143,9 @@ def remove(parsed: Parsed) -> int:
             document = send().raw
     lines = _outcome(decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"])
     text = "\n".join(map(printable, lines))
-    return arrival.conclude(parsed, client, None if parsed["dry-run"] else arrival.MEMBERSHIP, document, text)
+    return arrival.conclude(
+        parsed, client, None if parsed["dry-run"] else arrival.MEMBERSHIP, document, text
+    )
 
 
 def _describe_connections(person: PersonSummary, keeps: bool) -> str:
@@ -160,7 +164,7 @@ def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
     person = report.person
     verb = "Removed" if is_done else "This would remove"
     yield f"{verb} {person.name}, with her certificates and her tokens ({person.tokens})."
-    if not person.last_sign_in:
+    if not (person.last_sign_in or person.identities):
         yield "The primary knows no token and no certificate of hers. Check the spelling of the name."
     if report.providers:
         yield (
@@ -179,13 +183,17 @@ def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
 def _name(parsed: Parsed) -> str:
     name = only_argument(parsed, "person").lower()
     if not NAME.fullmatch(name):
-        raise UsageError("A name has up to 128 letters, digits and . _ + @ -, such as ada@example.com")
+        raise UsageError(
+            "A name has up to 128 letters, digits and . _ + @ -, such as ada@example.com"
+        )
     return name
 
 
 def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
     identities = list(dict.fromkeys(parsed["identity"]))
-    if not all(IDENTITY_NAME.fullmatch(name) and len(name) <= IDENTITY_CHARS_MAX for name in identities):
+    if not all(
+        IDENTITY_NAME.fullmatch(name) and len(name) <= IDENTITY_CHARS_MAX for name in identities
+    ):
         raise UsageError("-identity needs a name of lowercase letters, digits, - and _")
     return list(map(dialling_role, identities))
 
@@ -210,7 +218,9 @@ def _ensure_role(client: Client, wanted: ReadyRole) -> ACLLink:
     )
     has_identities = role.service_identities or role.node_identities or role.templated_policies
     if has_identities or [link.id for link in role.policies] != [policy_id]:
-        err(f"Note: The role {role.name} was edited. See `proconsul acl role read -name {role.name}`.")
+        err(
+            f"Note: The role {role.name} was edited. See `proconsul acl role read -name {role.name}`."
+        )
     return ACLLink(id=role.id)
 
 
@@ -222,7 +232,9 @@ def _ensure_policy(client: Client, wanted: ReadyRole, primary: str) -> str:
     exists = any(listed.name == wanted.name for listed in client.acl.policies(dc=primary))
     policy = client.acl.policy_by_name(wanted.name, dc=primary) if exists else None
     if policy is None:
-        policy = client.acl.create_policy(name=wanted.name, description=wanted.description, rules=wanted.rules)
+        policy = client.acl.create_policy(
+            name=wanted.name, description=wanted.description, rules=wanted.rules
+        )
     if policy.rules != wanted.rules:
         raise CommandError(
             f"the policy {wanted.name} was edited, so it may allow more than its name says. Restore its"

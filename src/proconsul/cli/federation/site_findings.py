@@ -14,9 +14,9 @@ from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
 
 
-def show_site(parsed: Parsed, client: Client) -> int:
-    """Prints the findings of the site that the argument names. Returns 1 if one of them is a fault."""
-    name = only_argument(parsed, "site")
+def show_site(parsed: Parsed, client: Client, name: str = "") -> int:
+    """Prints the findings of a site, by default that of the argument. Returns 1 if one is a fault."""
+    name = name or only_argument(parsed, "site")
     with error_prefix("Error querying the site"):
         try:
             document = client.federation.findings(site=name).raw

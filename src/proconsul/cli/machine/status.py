@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import textwrap
 from pathlib import Path
 
 from msgspec import to_builtins
 
-from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result, wants_json
+from proconsul.cli.command import (
+    JSON_FLAG,
+    columnize,
+    command,
+    connect,
+    out,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
+from proconsul.client import Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
 from proconsul.domain.diagnosis.findings import FindingRow
@@ -39,8 +49,13 @@ def show(parsed: Parsed) -> int:
 
     A server also shows the called services that have no healthy instance, in the primary
     those of all sites. With the name of a site, it shows that site's own findings instead.
+
+    Another user than root cannot read the machine's files. With a token, such as that of
+    `people add`, she gets the findings of the named site, or of this machine's site.
     """
     directory = directory_of(parsed)
+    if not (directory or os.geteuid() == 0) and (client := connect(parsed)).settings.token:
+        return show_site(parsed, client, "" if parsed.args else _own_site(client))
     if parsed.args:
         return _show_site(parsed, directory)
     rows = []
@@ -69,6 +84,14 @@ def show(parsed: Parsed) -> int:
         if machine.config.server and any(row.finding and row.finding.fault for row in rows):
             out(f"For details, run `{federation_details(observed.machine)}`")
     return int(any(row.is_problem for row in rows))
+
+
+def _own_site(client: Client) -> str:
+    """Asks the catalog, because the agent's own description needs `agent:read`."""
+    with error_prefix("Error querying the site"):
+        if nodes := client.catalog.nodes(stale=True):
+            return nodes[0].datacenter
+    raise UsageError("The token reads no node. Run this as root, or name a site")
 
 
 def _show_site(parsed: Parsed, directory: Path | None) -> int:

@@ -134,7 +134,9 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         record,
         ((row.machine, row.marker) for row in ended_grants.ended_grants(record, withdrawals)),
     )
-    people = (sources.copied.people or ()) if sources.copied else removed_people.latest_removed(record)
+    people = (
+        (sources.copied.people or ()) if sources.copied else removed_people.latest_removed(record)
+    )
     # She may have had leaves from any datacenter, so every set excludes them.
     of_people = [marker for person in people for marker in person.excluded_markers]
     removed = _removed_holders(record, here)

@@ -56,7 +56,11 @@ class ConnectCa:
     """Signs for services, agents and other datacenters, and changes the settings of the CA."""
 
     def __init__(
-        self, context: ServerContext, authority: CertificateAuthority, signer: LeafSigner, resolver: TokenResolver
+        self,
+        context: ServerContext,
+        authority: CertificateAuthority,
+        signer: LeafSigner,
+        resolver: TokenResolver,
     ) -> None:
         self._context = context
         self._authority = authority
@@ -114,7 +118,9 @@ class ConnectCa:
         authorizer = call.authorizer
         # This precedes the work of reading the request.
         require(authorizer.writes_anything() or authorizer.dial_any())
-        personal = None if authorizer.is_unrestricted() else await self.people.token_of(request.token)
+        personal = (
+            None if authorizer.is_unrestricted() else await self.people.token_of(request.token)
+        )
         identity = await self._signer.identify(request.csr)
         name = ""
         if isinstance(identity, SpiffeServiceId):

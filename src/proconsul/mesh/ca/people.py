@@ -33,7 +33,9 @@ LEAF_LIFE_NS = 59 * 60 * 10**9
 class PersonalLeaves:
     """The part of one datacenter's CA that concerns people."""
 
-    def __init__(self, context: ServerContext, resolver: TokenResolver, anchors: AnchorView) -> None:
+    def __init__(
+        self, context: ServerContext, resolver: TokenResolver, anchors: AnchorView
+    ) -> None:
         self._context = context
         self._resolver = resolver
         self._anchors = anchors
@@ -85,9 +87,9 @@ class PersonalLeaves:
         """Publishes the identities of each removed person, which closes their open connections."""
         context = self._context
         while True:
-            _, anchors, watch = self._anchors.query()
+            watch = context.store.metadata.version().watch
             for person in context.store.metadata.all(CERTIFIED_PEOPLE).value:
-                closed_ns = anchors.removals_of(person.name).closed_ns
+                closed_ns = self._anchors.query().value.removals_of(person.name).closed_ns
                 if closed_ns > person.closed_ns:
                     await self._close(PersonRemoval(person.name, closed_ns), person.identities)
                     settle = partial(_after_closing, closed_ns)
@@ -100,7 +102,9 @@ class PersonalLeaves:
         await context.membership.commit(*map(removal.cutoff_of_service, identities))
         if context.is_branch:
             primary = context.config.identity.primary_datacenter
-            request = BranchCutoffRequest(datacenter=primary, name=removal.name, at_ns=removal.at_ns)
+            request = BranchCutoffRequest(
+                datacenter=primary, name=removal.name, at_ns=removal.at_ns
+            )
             await context.call_datacenter(methods.PEOPLE_CUT_OFF_BRANCH, primary, request)
 
 

@@ -25,6 +25,7 @@ from proconsul.domain.mesh.ca.anchors import marked_serial
 from proconsul.domain.mesh.ca.config import AuthorityConfig
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
 from proconsul.pki.ca import (
+    BACKDATE,
     PLAUSIBLE_FROM,
     Authority,
     LeafSubject,
@@ -272,7 +273,9 @@ class CaProvider(Struct, frozen=True):
         if subject.markers:
             serial = marked_serial(subject.markers[0], serial)
         now = self.now()
-        valid = timedelta(microseconds=self._leaf_ttl_ns(ends_ns) // 1000)
+        # The lifetime counts from the backdated beginning.
+        ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns + BACKDATE.seconds * 10**9)
+        valid = timedelta(microseconds=ttl_ns // 1000)
         return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
 
     def _leaf_ttl_ns(self, ends_ns: int | None) -> int:

@@ -152,7 +152,9 @@ class LeafSigner:
 
         serial, chain, begins, ends = await compute(read)
         if person and ends * SECOND_NS > person.ends_ns:
-            raise CaError("the CA has signed for longer than requested: compare its clock with ours")
+            raise CaError(
+                "the CA has signed for longer than requested: compare its clock with ours"
+            )
         index = await authority.context.apply(
             MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
             may_ignore=True,

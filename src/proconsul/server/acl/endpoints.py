@@ -38,7 +38,17 @@ async def _authorize(  # noqa: ASYNC124 - as all handlers
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    modules = (bootstrap, tokens, policies, roles, auth_methods, binding_rules, logins, legacy, people)
+    modules = (
+        bootstrap,
+        tokens,
+        policies,
+        roles,
+        auth_methods,
+        binding_rules,
+        logins,
+        legacy,
+        people,
+    )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
         Endpoint(methods.ACL_AUTHORIZE, Cost.ROWS, _authorize, system.check),

@@ -39,11 +39,8 @@ class _People:
         call.authorizer.require("acl:read")
         tokens = await self._tokens()
         certified = self._context.store.metadata.all(p.CERTIFIED_PEOPLE).value
-        record = self._context.membership.refresh()
-        names = tokens.keys() | {
-            row.name for row in certified if row.signed_in_ns > removals_of(record, row.name).latest_ns
-        }
-        people = (self._summarize(name, tokens[name]) for name in sorted(names))
+        names = sorted({*tokens, *(row.name for row in certified)})
+        people = (self._summarize(name, tokens[name]) for name in names)
         return p.PersonList(tuple(person for person in people if person.last_sign_in))
 
     async def remove(self, request: p.RemovePersonRequest, call: Call) -> p.PersonRemovalReport:
@@ -96,10 +93,14 @@ class _People:
         return found
 
     def _summarize(self, name: str, stored: Sequence[ACLToken]) -> p.PersonSummary:
+        """Leaves out a sign-in from before her last removal."""
         context = self._context
+        removed_ns = removals_of(context.membership.refresh(), name).latest_ns
         tokens = [token for token in stored if not context.membership.ledger.is_revoked(token)]
         valid = [token for token in tokens if not token.is_expired(context.unix_ns())]
-        certified = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value or p.CertifiedPerson(name)
+        certified = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value or p.CertifiedPerson(
+            name
+        )
         signed_in_ns = max([certified.signed_in_ns, *(token.created_ns for token in tokens)])
         signed_in = datetime.fromtimestamp(signed_in_ns // 10**9, UTC)
         auth_methods = {*certified.auth_methods, *(token.auth_method for token in tokens)}
@@ -107,7 +108,7 @@ class _People:
             name=name,
             roles=tuple(sorted({link.name for token in valid for link in token.roles or ()})),
             tokens=len(valid),
-            last_sign_in=f"{signed_in:%Y-%m-%dT%H:%M:%SZ}" if signed_in_ns > 0 else "",
+            last_sign_in=f"{signed_in:%Y-%m-%dT%H:%M:%SZ}" if signed_in_ns > removed_ns else "",
             auth_methods=tuple(sorted(auth_methods - {""})),
             identities=certified.identities,
         )
@@ -125,5 +126,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     return [
         Endpoint(methods.PEOPLE_LIST, Cost.ROWS, people.list_all, system.check),
         Endpoint(methods.PEOPLE_REMOVE, Cost.WRITE, people.remove, system.check),
-        Endpoint(methods.PEOPLE_CUT_OFF_BRANCH, Cost.WRITE, people.cut_off_branch, needs_token=False),
+        Endpoint(
+            methods.PEOPLE_CUT_OFF_BRANCH, Cost.WRITE, people.cut_off_branch, needs_token=False
+        ),
     ]

@@ -58,6 +58,10 @@ class Site:
     is_revoked: bool = False
     expelled: set[str] = field(default_factory=set)
     """The services that were withdrawn or revoked when the site was last present."""
+    removed_tokens: set[str] = field(default_factory=set)
+    """`People.removed` when the site was last present."""
+    closed_tokens: set[str] = field(default_factory=set)
+    """Likewise `People.closed`."""
     snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
 
 

@@ -12,7 +12,10 @@ import re
 from collections import Counter
 from typing import Any
 
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.net import tcp
+from proconsul.pki.anchors import markers_in
+from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.histories.intent.calls import Route
 from tests.support.histories.intent.commands import KINDS, Commands, document_of
@@ -112,6 +115,7 @@ class IntentChecks:
         def agrees() -> bool:
             self._entries_agree()
             self._sites_agree()
+            self._people_agree()
             self._connections_agree()
             self._calls_agree(samples)
             return True
@@ -145,6 +149,28 @@ class IntentChecks:
                 status = server.http("GET", "/v1/kv/absent", token=secret).status
                 expected = 404 if name in site.policy.tokens else 403
                 assert status == expected, f"{site.name} responds to the token {name} with {status}"
+
+    def _people_agree(self) -> None:
+        """Each site accepts exactly the tokens that count there, and refuses the removed certificates."""
+        commands = self._commands
+        saved = list(zip(self._model.people.certificates, commands.certificates, strict=True))
+        for site in self._model.sites.values():
+            if site.absence in ("off", "removed") or not commands.personal_tokens:
+                continue
+            server = self._federation.server(site.name)
+            for name, token in commands.personal_tokens.items():
+                secret = self._federation.secret_in(site.name, token["SecretID"])
+                is_accepted = bool(server.http("GET", "/v1/catalog/nodes", token=secret))
+                assert is_accepted == self._model.accepts(site, name), (
+                    f"{site.name} misjudges {name}"
+                )
+            excluded = server.wait(
+                server.agent.rpc(methods.CONNECT_CA_ANCHORS, DCSpecificRequest())
+            ).local_markers
+            for (name, _), pem in saved:
+                (marker,) = (each for each in markers_in(pem) if each.endswith("@people.invalid"))
+                is_right = (marker in excluded) == (name in site.removed_tokens)
+                assert is_right, f"{site.name} misjudges a certificate of {name}"
 
     def _findings_agree(self) -> bool:
         """The status names exactly the sites that lack shared keys. Returns True, or raises."""

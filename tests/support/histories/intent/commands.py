@@ -60,6 +60,9 @@ class Commands:
         self._snapshots: dict[str, list[Path]] = defaultdict(list)
         self.tokens: dict[str, Any] = {}
         """Every token that was ever created, by its name in the model."""
+        self.personal_tokens: dict[str, Any] = {}
+        self.certificates: list[str] = []
+        """The chains (PEM) of `People.certificates`, in the same order."""
         self.services = {
             (site, name): self._add_service(site, name) for name in SERVICES for site in model.sites
         }
@@ -144,6 +147,30 @@ class Commands:
         if result := self._run(at, *command.split()):
             self.tokens[self._model.directories[directory].token] = json.loads(result.stdout)
         return result
+
+    # -- people
+
+    def add_person(self, at: str, person: str) -> Result:
+        if result := self._run(at, "people", "add", "-role", "dial", "-format", "json", person):
+            self.personal_tokens[self._model.people.newest(person)] = json.loads(result.stdout)
+        return result
+
+    def dial(self, at: str, person: str) -> Result:
+        secret = self.personal_tokens[self._model.people.newest(person)]["SecretID"]
+        path = "/v1/agent/connect/ca/leaf/people?renew"
+        token = self._federation.secret_in(at, secret)
+        if not (response := self._federation.server(at).http("GET", path, token=token)):
+            return Result(1, str(response))
+        self.certificates.append(response.json()["CertPEM"])
+        return DONE
+
+    def log_out(self, person: str) -> Result:
+        """Her token has no auth method, so an administrator deletes it instead."""
+        accessor = self.personal_tokens[self._model.people.newest(person)]["AccessorID"]
+        return self._run(self._federation.primary, "acl", "token", "delete", "-id", accessor)
+
+    def remove_person(self, at: str, person: str, *flags: str) -> Result:
+        return self._run(at, "people", "remove", *flags, person)
 
     # -- machines
 

@@ -8,6 +8,7 @@ from itertools import count
 
 from tests.support.histories.intent.calls import SERVICES, Route
 from tests.support.histories.intent.model import DIRECTORIES, Model
+from tests.support.histories.intent.people import PEOPLE
 from tests.support.histories.intent.policy import (
     DESTINATIONS,
     MESH,
@@ -43,8 +44,15 @@ KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
 def intent_steps(rng: random.Random, model: Model, length: int = STEPS) -> tuple[str, ...]:
     """Returns at least `length` steps, after which no site is away. It changes `model`."""
     generator = _Generator(rng, model)
+    # People have random numbers of their own, so that a seed keeps the other steps that it has had.
+    staff = _Generator(random.Random(hash(rng.getstate()[1])), model)
+    staff.steps = generator.steps
     generator.begin()
     while len(generator.steps) < length:
+        before = len(staff.steps)
+        with suppress(Impossible):
+            staff.person()
+        length += len(staff.steps) - before
         (episode,) = rng.choices(list(EPISODE_WEIGHTS), list(EPISODE_WEIGHTS.values()))
         with suppress(Impossible):
             getattr(generator, episode)()
@@ -218,6 +226,23 @@ class _Generator:
         route = self._route()
         destination = "*" if self._happens(0.2) else route.called
         self._take("disconnect", self._at(), self._source(route), destination)
+
+    # -- people
+
+    def person(self) -> None:
+        """At times, somebody is added or dials. She may then log out, and be removed."""
+        if not self._happens(0.2):
+            return
+        person = self._rng.choice(PEOPLE)
+        if not self._model.people.newest(person) or self._happens(0.4):
+            self._take("add_person", self._at(), person)
+        self._take("dial", self._site(), person, pause_s=0)
+        if self._happens(0.25):
+            self._take("log_out", person)
+        if self._happens(0.5):
+            self._take(
+                "remove_person", self._at(), person, *["-keep-connections"] * self._happens(0.2)
+            )
 
     # -- keys
 

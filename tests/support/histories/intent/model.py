@@ -11,6 +11,7 @@ from copy import deepcopy
 from tests.support.histories.intent.calls import SERVICES, Calls, Site
 from tests.support.histories.intent.directory import Directory
 from tests.support.histories.intent.keys import Keys
+from tests.support.histories.intent.people import People
 from tests.support.histories.intent.policy import (
     DEFAULTS,
     MESH,
@@ -38,6 +39,7 @@ class Model:
         self.policy.entries[DEFAULTS] = {"gateways": "local"}
         self.policy.tokens = {directory.token for directory in self.directories.values()}
         self.calls = Calls(self.sites)
+        self.people = People()
         self.step = 0
         self._epoch = 0
         self._has_cut_off = False
@@ -61,6 +63,7 @@ class Model:
                 continue
             site.expelled = set(SERVICES if site.is_revoked else site.withdrawn)
             self._adopt(site, self.policy)
+            self._learn_removals(site)
             if site is not self.primary:
                 shares = self.policy.shares_with(site.name, is_branch=site.is_branch)
                 site.keys.follow(self.primary.keys, list(shares))
@@ -157,6 +160,47 @@ class Model:
         self._at_centre(at)
         self.directories[directory].token = token = f"{directory}{self.step}"
         self.policy.tokens.add(token)
+
+    # -- people
+
+    def add_person(self, at: str, person: str) -> None:
+        precondition(not self._present(at).is_branch, "it is a branch")
+        token = f"{person}{self.step}"
+        self.people.tokens.setdefault(person, []).append(token)
+        self.policy.personal_tokens.add(token)
+
+    def dial(self, at: str, person: str) -> None:
+        """She gets a certificate with her newest token, and saves it. The site may be cut off."""
+        site = self.sites[at]
+        token = self.people.newest(person)
+        precondition(bool(token) and site.absence in ("", "cut"), "she cannot work there")
+        if not self.accepts(site, token):
+            raise Refused("ACL not found")
+        self.people.certificates.append((token, at))
+
+    def log_out(self, person: str) -> None:
+        token = self.people.newest(person)
+        precondition(self.accepts(self.primary, token), "she has no token")
+        self.policy.personal_tokens.remove(token)
+
+    def remove_person(self, at: str, person: str, *flags: str) -> None:
+        self._at_centre(at)
+        tokens = self.people.tokens.get(person, [])
+        self.policy.personal_tokens.difference_update(tokens)
+        self.people.removed.update(tokens)
+        if "-keep-connections" not in flags:
+            self.people.closed.update(tokens)
+
+    def accepts(self, site: Site, personal_token: str) -> bool:
+        return personal_token in site.policy.personal_tokens - site.removed_tokens
+
+    def _learn_removals(self, site: Site) -> None:
+        """The site that has signed for her closes connections, once it has heard of the removal."""
+        news = self.people.closed - site.closed_tokens
+        if any((token, site.name) in self.people.certificates for token in news):
+            self._cut_off(site, ())
+        site.removed_tokens = set(self.people.removed)
+        site.closed_tokens = set(self.people.closed)
 
     # -- machines
 

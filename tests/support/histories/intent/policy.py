@@ -93,6 +93,7 @@ class Policy:
     """The number of promotions before `holders` was last updated."""
     disconnects: set[Disconnect] = field(default_factory=set)
     tokens: set[str] = field(default_factory=set)
+    personal_tokens: set[str] = field(default_factory=set)
 
     def allows(self, caller: Caller, destination: str) -> bool:
         """Decides a call by the precedence in docs/how-to/branches.md. The default is to deny."""

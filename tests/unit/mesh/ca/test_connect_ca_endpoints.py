@@ -80,7 +80,7 @@ class Only(AllowAll):
 
 
 def connect_ca(context: Any, authority: Any) -> ConnectCa:
-    return ConnectCa(context, authority, authority)
+    return ConnectCa(context, authority, authority, authority)
 
 
 async def _outcome(requested: Awaitable[Any]) -> Any:

@@ -52,7 +52,7 @@ class Agent:
         self.primary = primary
         self.signed = 0
         self.failure: Exception | None = None
-        self._endpoint = ConnectCa(primary, primary.ca, primary.signer)  # type: ignore[arg-type]
+        self._endpoint = ConnectCa(primary, primary.ca, primary.signer, None)  # type: ignore[arg-type]
         rng = random.Random(1)
         cache = Cache(self, scope, rng, Metrics(time.time), CacheOptions(), everything)
         self.leaves = LeafManager("dc1", self, cache, scope, rng, self._wall)

@@ -10,12 +10,13 @@ MANAGEMENT = """
 NEEDS = {
     "acl:read": """
         ACL.TokenRead ACL.TokenList ACL.PolicyRead ACL.PolicyList ACL.RoleRead ACL.RoleList
-        ACL.BindingRuleRead ACL.BindingRuleList ACL.AuthMethodRead ACL.AuthMethodList Invitation.List""",
+        ACL.BindingRuleRead ACL.BindingRuleList ACL.AuthMethodRead ACL.AuthMethodList Invitation.List
+        People.List""",
     "acl:write": f"""
         ACL.TokenSet ACL.TokenClone ACL.TokenDelete ACL.PolicySet ACL.PolicyDelete ACL.RoleSet
         ACL.RoleDelete ACL.AuthMethodSet ACL.AuthMethodDelete ACL.BindingRuleSet ACL.BindingRuleDelete
         ACL.Apply ACL.List Enrolment.Site Invitation.Create Invitation.Revoke Machines.ReturnTokens
-        {MANAGEMENT}""",
+        People.Remove {MANAGEMENT}""",
     "operator:read": """
         FederationState.Get FederationState.List Federation.Inspect Federation.Primary
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails

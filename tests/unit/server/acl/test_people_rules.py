@@ -1,0 +1,98 @@
+"""The role that dials gains no further access, and removals of people displace no machines (ADR 97)."""
+
+from __future__ import annotations
+
+from typing import get_args
+
+import pytest
+
+from proconsul.domain.acl.authorizer import Permission, authorizer
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.ready_roles import dialling_role
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.base import raw_time
+from proconsul.domain.federation import exclusions
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
+from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.types import IndexedCARoots
+from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from tests.support.single_server import error_of, leading_server, new_token
+from tests.unit.server.acl.test_method_permissions import NEEDS
+
+RULES = dialling_role("people").rules or ""
+NAMELESS = ("acl", "mesh", "operator", "peering")
+
+
+def anchors(record: Membership) -> MeshAnchors:
+    return anchors_of(AnchorSources("dc1", record, IndexedCARoots()))
+
+
+def test_the_role_that_dials_writes_nothing_and_reads_no_secrets() -> None:
+    granted = authorizer([parse_rules(RULES)], default_allow=False)
+    allowed = {
+        permission
+        for permission in get_args(Permission)
+        for names in [() if permission.startswith(NAMELESS) else ("people",)]
+        if getattr(granted, permission.replace(":", "_"))(*names)
+    }
+    resources = "intention", "mesh", "node", "operator", "peering", "service"
+    assert allowed == {f"{resource}:read" for resource in resources}
+    assert not any([granted.writes_anything(), granted.keyring_read(), granted.secret_keys_read()])
+    assert [granted.dial(name) for name in ("people", "people2", "*")] == [True, False, False]
+
+
+def test_no_default_policy_lets_a_token_dial() -> None:
+    assert not authorizer([], default_allow=True).dial("people")
+
+
+async def test_the_role_that_dials_is_denied_every_method_that_needs_more_than_reading() -> None:
+    async with leading_server() as server:
+        token = await new_token(server, RULES)
+        for permission, names in NEEDS.items():
+            for name in names.split() if permission.endswith(("write", "acl:read")) else ():
+                assert "Permission denied" in await error_of(server, name, token=token), name
+
+
+@pytest.mark.parametrize(("created_ns", "is_revoked"), [(50, True), (200, True), (201, False)])
+def test_a_removal_ends_the_tokens_that_were_created_until_then(
+    created_ns: int, is_revoked: bool
+) -> None:
+    ledger = TokenLedger(
+        Membership.of(*(PersonRemoval("ada", at_ns).row() for at_ns in (100, 200)))
+    )
+    created = raw_time(created_ns)
+    assert (
+        ledger.is_revoked(ACLToken(description="person ada", raw_create_time=created)) == is_revoked
+    )
+    assert not ledger.is_revoked(ACLToken(description="person bob", raw_create_time=created))
+
+
+def test_each_removal_excludes_the_markers_that_any_site_may_have_used_before() -> None:
+    record = Membership()
+    used = set()
+    for at_ns in 100, 200, 300:
+        used.add(removals_of(record, "ada").marker)
+        record = record.merged(Membership.of(PersonRemoval("ada", at_ns).row()))
+        assert set(anchors(record).federation.excluded_markers) == used
+    assert removals_of(record, "ada").marker not in used
+
+
+def test_a_cutoff_counts_only_together_with_its_removal() -> None:
+    removal = PersonRemoval("ada@example.com", 100)
+    cutoff = removal.cutoff_of_service("a/b")
+    assert anchors(Membership.of(cutoff)).cutoffs.services == {}
+    assert anchors(Membership.of(cutoff, removal.row())).cutoffs.services == {"a/b": 1}
+
+
+def test_any_number_of_people_displaces_no_revoked_machine() -> None:
+    machine = ListedMachine("dc1", "web7", "key", "enrolment", ("client",))
+    revocations = Revocation(Revoked.KEY, "key", 1), Revocation(Revoked.MACHINE, "enrolment", 1)
+    people = (
+        PersonRemoval(f"p{n}", (2 + n) * 10**9).row() for n in range(2 * exclusions.MARKERS_MAX)
+    )
+    markers = anchors(Membership.of(machine, *revocations, *people)).federation.excluded_markers
+    assert exclusions.marker_of(machine) in markers
+    assert len(markers) == 1 + PEOPLE_MAX
