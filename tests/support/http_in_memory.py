@@ -128,7 +128,7 @@ class HttpInMemory:
         streams: Any = SimpleNamespace(tracker=StreamTracker(), run=None)
         others = (
             access_control(context, self.tokens),
-            certificate_authority(context, None, tokens),
+            certificate_authority(context, None, self.tokens),
             config_entries(context),
             intentions(context),
             prepared_queries(context, self.tokens, list),

@@ -61,7 +61,7 @@ class AgentConnect:
         *,
         renew: bool = False,
     ) -> CachedLeaf:
-        """Returns a leaf with its key, for `service:write` or a `dial` rule. Raises like `LeafManager.get`."""
+        """Returns a leaf with its key, for `service:write` or `dial`. Raises like `LeafManager.get`."""
         request = LeafRequest(datacenter, service=service, token=token)
         await self._require_write(request)
         if renew:

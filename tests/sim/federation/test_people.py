@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 
+from proconsul.cluster.server_meta import parse_server
 from proconsul.domain.mesh.ca.types import CASignRequest, IssuedCert
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
@@ -229,6 +230,25 @@ def test_what_a_branch_signs_while_it_is_cut_off_ends_when_it_returns(
     federation.heal()
     federation.until(lambda: not held, 60)
     assert not HeldCall(saved, till, datacenter_hint("dc2"))
+
+
+@starts_from(one_server)
+def test_she_gets_no_leaf_beside_a_server_that_could_not_remove_her(federation: Federation) -> None:
+    s1 = federation["s1"]
+    secret = add(s1, "-role dial ada")
+    tags = {
+        "role": "consul",
+        "build": "1.16.4:",
+        "port": "8300",
+        "vsn": "2",
+        "id": "s2",
+        "dc": "dc1",
+    }
+    replicas = s1.agent.core.server.context.replicas
+    replicas.joining = parse_server("s2", "127.0.0.2", tags)
+    assert b"cannot remove people" in s1.http("GET", f"{LEAF}/people", token=secret).body
+    replicas.joining = None
+    assert leaf_of(s1, secret)
 
 
 @starts_from(one_server)

@@ -1,6 +1,6 @@
 """The three ready roles of people (ADR 97). This module does no I/O.
 
-Their rules deny almost nothing, because a denial would win over the other roles of a person in several groups.
+Their rules deny almost nothing, because a denial would win over a person's other roles.
 """
 
 from __future__ import annotations

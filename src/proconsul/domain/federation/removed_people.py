@@ -1,6 +1,7 @@
 """The rows of the membership record about removed people (ADR 97).
 
-They are revocations of the kind `token`, so 0.3.0 stores them and passes them on. No branch gets or reports them.
+They are revocations of the kind `token`, so older servers store them and pass them on. No branch gets or
+reports them.
 
     subject                                      meaning
     person/NAME/TIME                             her tokens until TIME (Unix ns) and their leaves have ended
@@ -80,7 +81,7 @@ def removals_of(record: Membership, name: str) -> RemovedPerson:
 def latest_removed(record: Membership) -> tuple[RemovedPerson, ...]:
     """Returns the people whom the anchors exclude, the latest last."""
     names = filter(None, grouped(record.revocations, removed_name))
-    people = [removals_of(record, name) for name in names]
+    people = [removals_of(record, str(name)) for name in names]
     return tuple(sorted(people, key=lambda row: (row.latest_ns, row.tag))[-PEOPLE_MAX:])
 
 

@@ -75,7 +75,7 @@ class _People:
         return True
 
     async def _commit(self, name: str, tokens: Sequence[ACLToken], *, closes: bool) -> None:
-        """The record comes first, because it also ends the tokens if the leader fails before their deletion."""
+        """The record comes first. It also ends the tokens if the leader fails before their deletion."""
         context = self._context
         previous_ns = removals_of(context.membership.refresh(), name).latest_ns
         # An earlier leader's clock may have been ahead of ours.

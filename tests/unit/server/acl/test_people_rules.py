@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 from typing import get_args
+from uuid import uuid4
 
 import pytest
 
 from proconsul.domain.acl.authorizer import Permission, authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.ready_roles import dialling_role
-from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
+from proconsul.domain.acl.types import ACLAuthMethod, ACLToken
 from proconsul.domain.base import raw_time
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
 from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
-from tests.support.single_server import error_of, leading_server, new_token
+from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.unit.server.acl.test_method_permissions import NEEDS
 
 RULES = dialling_role("people").rules or ""
@@ -54,6 +57,28 @@ async def test_the_role_that_dials_is_denied_every_method_that_needs_more_than_r
         for permission, names in NEEDS.items():
             for name in names.split() if permission.endswith(("write", "acl:read")) else ():
                 assert "Permission denied" in await error_of(server, name, token=token), name
+
+
+async def test_a_removal_names_her_provider_as_long_as_its_auth_method_exists() -> None:
+    method = ACLAuthMethod(name="sso", type="oidc")
+    token = ACLToken(
+        str(uuid4()),
+        str(uuid4()),
+        "person ada",
+        auth_method="sso",
+        raw_create_time=raw_time(10**18),
+    )
+    async with leading_server() as server:
+        await server.context.apply(
+            MessageType.ACL_AUTH_METHOD_SET, ACLAuthMethodBatchSetRequest([method])
+        )
+        await server.context.apply(
+            MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token.hashed()])
+        )
+        await call(server, "ACL.TokenSet", acl_token=ACLToken(description="person bob"))
+        for name, providers in {"bob": (), "ada": ("sso",), "unknown": ("sso",)}.items():
+            assert (await call(server, "People.Remove", name=name)).providers == providers
+        assert not (await call(server, "People.List")).people
 
 
 @pytest.mark.parametrize(("created_ns", "is_revoked"), [(50, True), (200, True), (201, False)])
