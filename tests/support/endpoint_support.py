@@ -133,7 +133,7 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
-            witness=SimpleNamespace(respond=_no_work),
+            witness=SimpleNamespace(has_left=None, respond=_no_work),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),

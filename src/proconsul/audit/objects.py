@@ -31,6 +31,7 @@ from proconsul.domain.federation.topology import RelaysRequest
 from proconsul.domain.kv import txn
 from proconsul.domain.kv.session import SessionRequest, SessionSpecificRequest
 from proconsul.domain.kv.types import KVSRequest
+from proconsul.domain.mesh.ca import people
 from proconsul.domain.mesh.ca import types as connect
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
@@ -124,6 +125,8 @@ FIELDS: dict[type, str] = {
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation keep_connections dry_run",
     machines.RevocationReport: "refusal machine.keys invitation=closed_invitation confirmed",
+    people.RemovePersonRequest: "name keep_connections dry_run",
+    people.BranchCutoffRequest: "name",
     agent_ca.RotateRequest: "skip",
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",

@@ -108,7 +108,7 @@ def _cells(person: PersonSummary) -> list[str]:
     return [
         person.name,
         ",".join(person.roles),
-        str(person.tokens),
+        str(person.active),
         person.last_sign_in,
         ",".join(person.auth_methods),
         ",".join(person.identities),
@@ -163,7 +163,7 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
 def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
     person = report.person
     verb = "Removed" if is_done else "This would remove"
-    yield f"{verb} {person.name}, with her certificates and her tokens ({person.tokens})."
+    yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
     if not (person.last_sign_in or person.identities):
         yield "The primary knows no token and no certificate of hers. Check the spelling of the name."
     if report.providers:

@@ -301,8 +301,8 @@ class OperatorOperations(ApiGroup[ClientT]):
     def people(self) -> ApiCall[models.PersonList]:
         """Lists the people, as the primary knows them.
 
-        Each has a `Name`, `Roles`, the number of her `Tokens`, her `LastSignIn` and `AuthMethods`,
-        and the `Identities` for which the primary has signed her certificates.
+        Each has a `Name`, `Roles`, the number of `Active` tokens, her `LastSignIn` and
+        `AuthMethods`, and the `Identities` for which the primary has signed her certificates.
 
         Permissions: acl:read.
         """

@@ -114,7 +114,7 @@ class PersonSummary(Model):
 
     name: str = json_field("Name")
     roles: list[str] = json_field("Roles")
-    tokens: int = json_field("Tokens")
+    active: int = json_field("Active")
     last_sign_in: str = json_field("LastSignIn")
     auth_methods: list[str] = json_field("AuthMethods")
     identities: list[str] = json_field("Identities")

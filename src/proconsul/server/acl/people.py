@@ -107,7 +107,7 @@ class _People:
         return p.PersonSummary(
             name=name,
             roles=tuple(sorted({link.name for token in valid for link in token.roles or ()})),
-            tokens=len(valid),
+            active=len(valid),
             last_sign_in=f"{signed_in:%Y-%m-%dT%H:%M:%SZ}" if signed_in_ns > removed_ns else "",
             auth_methods=tuple(sorted(auth_methods - {""})),
             identities=certified.identities,

@@ -35,7 +35,7 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "Intention.Apply", "ConnectCA.ConfigurationSet", "Invitation.Create", "Invitation.Redeem",
         "Machines.ClaimTokens", "Machines.Grant", "Machines.ReturnTokens",
         "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove", "Federation.Relays",
-        "Federation.Confine", "ConfigEntry.Transact",
+        "Federation.Confine", "ConfigEntry.Transact", "People.Remove",
     }  # fmt: skip
 
 

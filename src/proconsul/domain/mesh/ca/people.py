@@ -31,7 +31,8 @@ class PersonSummary(GoStruct, frozen=True):
 
     name: str = ""
     roles: tuple[str, ...] = ()
-    tokens: int = 0
+    active: int = 0
+    """The number of her valid tokens."""
     last_sign_in: str = ""
     """The creation of her newest known token, in RFC 3339."""
     auth_methods: tuple[str, ...] = ()

@@ -15,7 +15,7 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Lists the [people](../how-to/people.md), as the primary knows them. Each has a `Name`, "
-            "`Roles`, the number of her `Tokens`, her `LastSignIn` and `AuthMethods`, and the "
+            "`Roles`, the number of `Active` tokens, her `LastSignIn` and `AuthMethods`, and the "
             "`Identities` for which the primary has signed her certificates."
         ),
         needs=["acl:read"],
