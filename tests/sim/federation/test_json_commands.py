@@ -78,6 +78,10 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     assert document(s1, "mesh why dc:dc1 dc:dc2")["Verdict"] == "works"
     assert document(s1, "mesh scrape-config")["scrape_configs"][0]["job_name"] == "proconsul-mesh"
     assert document(s1, "acl viewer ada")["SecretID"]
+    assert "people-dial" in document(s1, "people roles")
+    assert document(s1, "people add ada")["SecretID"]
+    assert document(s1, "people list")["People"][0]["Roles"] == ["people-read"]
+    assert document(s1, "people remove ada")["Person"]["Active"] == 1
     assert "s1" in str(document(s1, "certificates"))
     assert document(s1, "tls ca status")["Phase"] == "stable"
     assert len(document(s1, "tls ca rotate -detach")["Roots"]) == 2
