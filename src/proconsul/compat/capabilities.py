@@ -121,6 +121,8 @@ class Capability(Flag):
     """Replicates entries, intentions and ACLs by their changes, and commits those whole (ADR 91)."""
     SIGN_INS = 1 << 59
     """Serves the auth method `oidc`, and hides its client secret (ADR 96)."""
+    PEOPLE = 1 << 60
+    """Marks the leaves of people, and refuses those of removed ones (ADR 97)."""
 
     @property
     def names(self) -> list[str]:

@@ -20,6 +20,7 @@ from proconsul.server.acl import (
     legacy,
     logins,
     machine_tokens,
+    people,
     policies,
     roles,
     sign_ins,
@@ -48,6 +49,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         logins,
         sign_ins,
         legacy,
+        people,
     )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
