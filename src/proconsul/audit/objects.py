@@ -16,6 +16,7 @@ from proconsul.domain.acl import types as rows
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
+from proconsul.domain.diagnosis.history import DialReport
 from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
 from proconsul.domain.enrolment.declarations import DeclareRequest
@@ -99,6 +100,7 @@ FIELDS: dict[type, str] = {
     rows.ACLPolicy: "id name",
     rows.ACLRole: f"id name {_LINKS.replace(' roles', '')}",
     rows.ACLBindingRule: "id auth_method bind_type bind_name",
+    rows.ACLAuthMethod: "name type",
     rows.ACLLink: "id name",
     rows.ACLServiceIdentity: "name=service_name",
     rows.ACLNodeIdentity: "name=node_name datacenter",
@@ -107,6 +109,7 @@ FIELDS: dict[type, str] = {
     connect.CASignRequest: "",
     connect.IssuedCert: "serial_number service_uri agent_uri",
     connect.SignedResponse: "*issued_cert",
+    DialReport: "service claimed_target=target",
     AutoConfigRequest: "node",
     InitialRequest: "node",
     invitations.InviteRequest: (

@@ -89,7 +89,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "federation confine": (".federation.confine:confine", "Makes a datacenter a branch"),
     "federation conflicts": (".federation.promote:conflicts", "Lists what a promotion replaced"),
     "federation follow-primary": (".federation.follow:follow", "Accepts a rebuilt primary"),
-    "federation history": (".federation.history:show", "Shows when faults began and ended"),
+    "federation history": (".federation.history:show", "Shows past faults, and who did what"),
     "federation invitations": (".enrolment.invitations:list_all", "Lists the invitations"),
     "federation invite": (".enrolment.invitations:invite", "Invites machines to a datacenter"),
     "federation revoke": (".enrolment.invitations:revoke", "Revokes an invitation"),

@@ -34,6 +34,7 @@ from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
+from proconsul.server.change_queue import ChangeQueue
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
 from proconsul.server.integrity_alerts import IntegrityAlerts
@@ -137,6 +138,7 @@ class ServerContext:
         self.writers = Writers(self._in_flight)
         self._freed = FreedAddresses(store, lambda data: raft.apply(data, self._clock() + APPLY_S))
         self.audit: RpcAudit | None = None
+        self.changes = ChangeQueue()
         # These keep the context, so they get it once it has everything else.
         self.membership = MembershipTracker(self)
         self.shared_writes = fence(self)

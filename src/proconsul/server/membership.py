@@ -216,7 +216,10 @@ class MembershipTracker:
             self.learn(added)
             return self.current
         async with self._committing:
-            await self._stored.write(self.storable(self.refresh().merged(added)))
+            before = self.refresh()
+            after = before.merged(added)
+            await self._stored.write(self.storable(after))
+        context.changes.note_membership(changes(before, after) if rows else ())
         self.learn(added)
         return self.refresh()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
+from proconsul.diagnostics.sites.history.observing import ChangeObserver
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
 from proconsul.reads.tags import ConditionalReads
@@ -28,6 +29,7 @@ def create_forwarder(
     own_name = server_name(identity.datacenter, identity.domain)
     branches = BranchLimits(context.metrics, own_name, context.membership.branch_of)
     context.membership.forget_removed_in(branches.quotas)
+    observer = ChangeObserver(context, cluster.acl)
     return Forwarder(
         config=ForwardConfig(
             datacenter=identity.datacenter,
@@ -39,7 +41,7 @@ def create_forwarder(
         ),
         server=cluster.routes,
         table=EndpointTable(
-            context.shared_writes.guard(endpoint)
+            context.shared_writes.guard(observer.observe(endpoint))
             for subsystem in subsystems
             for endpoint in subsystem.endpoints
         ),

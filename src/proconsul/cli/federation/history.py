@@ -1,4 +1,4 @@
-"""`federation history`: when the findings of the sites began and ended."""
+"""`federation history`: when the findings of the sites began and ended, and who did what."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ NAMES_MAX = 5
 def show(parsed: Parsed) -> int:
     """Prints when the findings of each site began and ended, including the outages of services,
     and when nobody observed a site. The primary has the history of all sites, and every other
-    site has its own. Times are in UTC. The exit status is 0 whatever the history contains.
+    site has its own. It also prints who has changed intentions, config entries, ACLs and the
+    membership in this datacenter, who has signed in, and who got certificates.
+    Times are in UTC. The exit status is 0 whatever the history contains.
 
     $ proconsul federation history
     $ proconsul federation history -service till -since 168h shop2
@@ -78,8 +80,19 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
     if quiet:
         time = "all the time" if late.keys().isdisjoint(quiet) else "for the rest of the time"
         yield from ("", f"Observed {time}, with nothing to show: {some_names(quiet, NAMES_MAX)}.")
+    yield from _changes(report)
     if report.datacenter != report.primary_datacenter:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
+
+
+def _changes(report: h.HistoryReport) -> Iterator[str]:
+    if report.changes:
+        yield from ("", f"Who did what in {report.datacenter}:")
+    for change in report.changes:
+        yield f"  {_moment(change.time)}  {change.author} {change.summary}"
+        yield from (f"      {line}" for line in change.difference)
+    if until := report.changes_dropped_until:
+        yield from ("", f"Some changes until {_moment(until)} are no longer kept.")
 
 
 def _begins_late(site: h.SiteEntries, report: h.HistoryReport) -> bool:

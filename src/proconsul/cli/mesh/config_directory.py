@@ -281,13 +281,17 @@ def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
 
 def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     """Returns False if somebody else has changed one of the entries since they were read."""
+    from proconsul.gitops.authors import last_authors
     from proconsul.gitops.planner import commit, validate
 
     changes = comparison.changes
-    conflicts = [
-        printable(f"  The {row.title} {row.conflict}") for row in changes.values() if row.conflict
-    ]
-    if conflicts and not parsed["force"]:
+    conflicting = {key: row for key, row in changes.items() if row.conflict}
+    if conflicting and not parsed["force"]:
+        authors = last_authors(sides.client, conflicting)
+        conflicts = [
+            printable(f"  The {row.title} {row.conflict}{authors.get(key, '')}")
+            for key, row in conflicting.items()
+        ]
         raise CommandError(
             "\n".join(["Nothing was changed, because this would undo other changes:", *conflicts])
             + "\n`proconsul config diff` shows them. Copy them into the files, or add -force to undo"

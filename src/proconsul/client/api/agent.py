@@ -657,7 +657,13 @@ class AgentOperations(ApiGroup[ClientT]):
 
     @operation
     def leaf_certificate(
-        self, service: str, *, renew: bool = False, dc: str | None = None, cached: bool = False
+        self,
+        service: str,
+        *,
+        renew: bool = False,
+        target: str | None = None,
+        dc: str | None = None,
+        cached: bool = False,
     ) -> ApiCall[models.IssuedCert]:
         """Returns a certificate for a service.
 
@@ -668,11 +674,17 @@ class AgentOperations(ApiGroup[ClientT]):
 
         Args:
             renew: Replaces the agent's cached certificate first
+            target: What a person is about to call, for the history
         """
         return ApiCall(
             "GET",
             f"/v1/agent/connect/ca/leaf/{service}",
-            query={"renew": renew or None, "dc": dc or None, "cached": flag(cached)},
+            query={
+                "renew": renew or None,
+                "target": target or None,
+                "dc": dc or None,
+                "cached": flag(cached),
+            },
             returns="IssuedCert",
             can_block=True,
         )

@@ -573,8 +573,9 @@ class FederationOperations(ApiGroup[ClientT]):
         service: str | None = None,
         since: str | None = None,
         until: str | None = None,
+        kind: str | None = None,
     ) -> ApiCall[models.HistoryReport]:
-        """Lists when the findings of each site began and ended.
+        """Lists when the findings of each site began and ended, and who did what.
 
         The history describes the response.
 
@@ -585,6 +586,7 @@ class FederationOperations(ApiGroup[ClientT]):
             service: The only service whose findings are needed
             since: A duration before now, or a time in RFC 3339
             until: The end of the period, in the same form
+            kind: Lists only the primary's changes to objects of this kind
         """
         return ApiCall(
             "GET",
@@ -594,6 +596,7 @@ class FederationOperations(ApiGroup[ClientT]):
                 "service": service or None,
                 "since": since or None,
                 "until": until or None,
+                "kind": kind or None,
             },
             returns="HistoryReport",
         )

@@ -66,6 +66,20 @@ class CertificatesReport(Model):
     gaps: list[models.Finding] = json_field("Gaps")
 
 
+class ChangeEntry(Model):
+    """An object of `federation.history`."""
+
+    time: str = json_field("Time")
+    author: str = json_field("Author")
+    accessor: str = json_field("Accessor")
+    action: str = json_field("Action")
+    outcome: str = json_field("Outcome")
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    summary: str = json_field("Summary")
+    difference: list[str] = json_field("Difference")
+
+
 class ChangedLink(Model):
     """An object of `federation.what_if`."""
 
@@ -350,6 +364,8 @@ class HistoryReport(Model):
     since: str = json_field("Since")
     until: str = json_field("Until")
     sites: list[models.SiteEntries] = json_field("Sites")
+    changes: list[models.ChangeEntry] = json_field("Changes")
+    changes_dropped_until: str = json_field("ChangesDroppedUntil")
 
 
 class Impact(Model):

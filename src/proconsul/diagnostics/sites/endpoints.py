@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.history import (
+    DialReport,
     HistoryCopy,
     HistoryCopyRequest,
     HistoryReport,
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 START_S = 15.0
 """The history begins so long after a server's start, which would otherwise be recorded as faults."""
+BATCH_S = 2.0
+"""Changes are collected for so long, and then saved and announced together."""
 
 
 def site_findings(parts: SiteParts) -> Subsystem:
@@ -57,7 +60,12 @@ def site_findings(parts: SiteParts) -> Subsystem:
         return await (await keeper()).copies.respond(request)
 
     async def history(request: HistoryRequest, call: Call) -> HistoryReport:
-        call.authorizer.require("operator:read")
+        identity = parts.context.config.identity
+        if not request.kind:
+            call.authorizer.require("operator:read")
+        elif not identity.is_primary:
+            method = methods.FEDERATION_FINDING_HISTORY
+            return await parts.context.call_datacenter(method, identity.primary_datacenter, request)
         source = await keeper()
         from proconsul.diagnostics.sites.history.reading import read_history
 
@@ -66,6 +74,19 @@ def site_findings(parts: SiteParts) -> Subsystem:
     async def keep_history() -> None:
         await asyncio.sleep(START_S)
         await (await keeper()).run()
+
+    async def keep_changes() -> None:
+        queue = parts.context.changes
+        while True:
+            if not queue.has_news:
+                await queue.filled.wait(None)
+            source = await keeper()
+            try:
+                await asyncio.sleep(BATCH_S)
+            finally:  # It also saves them if the server stops.
+                queue.has_news = False
+                await source.store_changes()
+            await source.copies.announce_changes()
 
     async def of_own_site(request: SiteReportRequest, _call: Call) -> SiteReport:
         return await (await collector()).own.respond(request)
@@ -83,6 +104,12 @@ def site_findings(parts: SiteParts) -> Subsystem:
             Endpoint(methods.FEDERATION_FINDINGS, Cost.EVERYBODY, of_all_sites),
             Endpoint(methods.STATUS_HISTORY, Cost.EVERYBODY, copy_history, needs_token=False),
             Endpoint(methods.FEDERATION_FINDING_HISTORY, Cost.EVERYBODY, history),
+            Endpoint(methods.FEDERATION_REPORT_DIAL, Cost.POINT, _accept_dial),
         ],
-        loops={"site-findings": follow, "finding-history": keep_history},
+        loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )
+
+
+async def _accept_dial(_request: DialReport, _call: Call) -> bool:
+    """`ChangeObserver` records the call if it is a person's."""
+    return True

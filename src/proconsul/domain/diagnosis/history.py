@@ -14,8 +14,9 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
+from proconsul.domain.diagnosis.changes import ChangeEntry, ChangePool
 from proconsul.domain.diagnosis.findings import Severity
-from proconsul.domain.options import QueryOptions
+from proconsul.domain.options import QueryOptions, WriteRequest
 
 EPISODES_MAX = 300
 """The limit for each of a site's pools (`Episode.pool`). It is ten findings a day for 30 days."""
@@ -93,6 +94,10 @@ class HistoryCopyRequest(GoStruct, frozen=True):
     """With `epoch`, the values of the last response. Only histories that have changed since are sent."""
     account_since_s: int | None = None
     """If set, it asks only for the site's account of itself from this time on."""
+    change_version: int = 0
+    """Like `version`, for the entries about changes."""
+    announces_changes: bool = False
+    """If True, it asks for nothing. The sender has new entries, which the receiver then copies."""
 
 
 class HistoryCopy(GoStruct, frozen=True):
@@ -106,6 +111,8 @@ class HistoryCopy(GoStruct, frozen=True):
     sites: tuple[SiteHistory, ...] = ()
     current: tuple[SiteHistory, ...] = ()
     """The parts that this server is still extending."""
+    change_version: int = 0
+    changes: tuple[ChangePool, ...] = ()
 
 
 class HistoryRequest(QueryOptions, frozen=True):
@@ -116,6 +123,16 @@ class HistoryRequest(QueryOptions, frozen=True):
     since: str = ""
     until: str = ""
     """With `since`, a time in RFC 3339, or a duration before the server's present time."""
+    kind: str = ""
+    """If set, it asks only for the primary's entries about changes to objects of this kind."""
+
+
+class DialReport(WriteRequest, frozen=True):
+    """The request of `Federation.ReportDial`. Nothing checks that the call is made, or where it goes."""
+
+    datacenter: str = ""
+    service: str = ""
+    target: str = ""
 
 
 class HistoryEntry(ReportRecord, frozen=True):
@@ -165,6 +182,10 @@ class HistoryReport(ReportRecord, frozen=True):
     since: str
     until: str
     sites: tuple[SiteEntries, ...]
+    changes: tuple[ChangeEntry, ...] = ()
+    """Who did what in `datacenter`, the oldest first."""
+    changes_dropped_until: str = ""
+    """If set, some changes of the period up to this time are no longer kept."""
 
 
 def merge(first: SiteHistory, *others: SiteHistory) -> SiteHistory:

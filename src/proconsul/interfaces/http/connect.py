@@ -6,6 +6,8 @@ It follows `agent/connect_ca_endpoint.go` and the `AgentConnect...` handlers of
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -14,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.diagnosis.history import DialReport
 from proconsul.domain.errors import ProviderStateError, UnknownMethodError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
@@ -34,6 +37,11 @@ from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
+from proconsul.util.errors import ProconsulError
+
+TARGET_CHARS_MAX = 512
+REPORT_S = 1.0
+"""How long a request for a leaf waits until a server has noted its `target`."""
 
 
 class ConnectAuthorizeRequest(GoStruct, frozen=True, gc=False):
@@ -69,6 +77,11 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     found = await api.agent.connect.leaf(
         req.rest, options["datacenter"], options.get("token", ""), *_waiting(options), renew=renew
     )
+    if target := req.first("target")[:TARGET_CHARS_MAX]:
+        report = DialReport(token=options.get("token", ""), service=req.rest, target=target)
+        with suppress(ProconsulError, TimeoutError):  # The call must work without the history.
+            async with asyncio.timeout(REPORT_S):
+                await api.agent.rpc(methods.FEDERATION_REPORT_DIAL, report)
     cert = found.cert
     head = _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index

@@ -69,7 +69,7 @@ class SingleCall:
 
     async def run(self, callee: CalledService, timeout_s: float) -> None:
         """Returns when both directions have ended. Raises `CommandError` with the cause and a remedy."""
-        await self._load_certificates()
+        await self._load_certificates(callee)
         dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
         try:
             with error_prefix(f"Cannot look up {callee.name}", ApiError):
@@ -87,11 +87,13 @@ class SingleCall:
         finally:
             stream.abort()
 
-    async def _load_certificates(self) -> None:
+    async def _load_certificates(self, callee: CalledService) -> None:
         certificates = self._certificates
         execute = self._agent.execute
+        target = f"{callee.name}.{callee.datacenter}".removesuffix(".")
         try:
-            await certificates.take_leaf(await execute(calls.agent.leaf_certificate(self._source)))
+            leaf = await execute(calls.agent.leaf_certificate(self._source, target=target))
+            await certificates.take_leaf(leaf)
         except ApiError as error:
             message = f"Cannot get a certificate for {self._source}: {error}"
             if error.status == 403:

@@ -64,6 +64,8 @@ STATUS_HISTORY = Method("Status.History", fh.HistoryCopyRequest, fh.HistoryCopy,
 FEDERATION_FINDING_HISTORY = Method("Federation.FindingHistory",
     fh.HistoryRequest, fh.HistoryReport, Routing.HERE,
     capability=Capability.SITE_FINDINGS, is_synchronous=False)
+FEDERATION_REPORT_DIAL = write("Federation.ReportDial", fh.DialReport, bool, Routing.HERE,
+    owner=Owner.DATACENTER, capability=Capability.SITE_FINDINGS, is_protected=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True, is_protected=False)

@@ -245,7 +245,9 @@ class Tokens:
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""
         token = replace(self._created(token), auth_method=auth_method)
-        return await self._store(self._checked(token), is_login=True)
+        stored = await self._store(self._checked(token), is_login=True)
+        self._context.changes.note_login(stored)
+        return stored
 
     async def _store(self, token: t.ACLToken, *, is_login: bool = False) -> t.ACLToken:
         command = r.ACLTokenBatchSetRequest(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -56,6 +57,10 @@ class HistoryCopies:
         config = self._context.config
         if config.acl.enabled and not config.verifies_calling_servers:
             raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        if request.announces_changes:
+            for _ in range(2):  # The first may join a copy that has begun before the changes.
+                await self.refresh
+            return h.HistoryCopy()
         if request.account_since_s is not None:
             await self.refresh
             return h.HistoryCopy(self.now_s(), sites=(self._account(request.account_since_s),))
@@ -63,13 +68,18 @@ class HistoryCopies:
         known = request.version if request.epoch == self._epoch else 0
         changed = sorted((at, name) for name, at in store.versions.items() if at > known)
         batch = changed[:SITES_PER_RESPONSE]
+        changes, change_version = store.changes.since(
+            request.change_version if request.epoch == self._epoch else 0
+        )
         return h.HistoryCopy(
             epoch=self._epoch,
             version=batch[-1][0] if batch else known,
-            has_more=batch != changed,
+            has_more=batch != changed or change_version < store.changes.version,
             sites=tuple(store.settled[name] for _, name in batch),
             # A current part claims that the site was observed, so it must not overtake the findings.
             current=tuple(self.recorded.values()) if batch == changed else (),
+            change_version=change_version,
+            changes=changes,
         )
 
     def _account(self, since_s: int) -> h.SiteHistory:
@@ -105,13 +115,29 @@ class HistoryCopies:
             self._store.add(h.accepted_account(replace(account, name=name), gap, ahead_s))
         return True
 
-    async def _copy(self) -> None:
+    async def announce_changes(self) -> None:
+        """Makes the other servers copy now. One that misses this copies at its next regular time."""
+
+        async def announce(server: Destination) -> None:
+            with suppress(ProconsulError, TimeoutError):
+                await self._call(
+                    server, h.HistoryCopyRequest(announces_changes=True), COPY_TIMEOUT_S
+                )
+
+        others = self._others()
+        due = sorted(others.keys() - self._refused_until.keys())
+        await run_concurrently("announcements", (announce(others[node]) for node in due))
+
+    def _others(self) -> dict[str, Destination]:
         own = self._context.config.identity.node_name
-        others = {
+        return {
             server.node: server.destination
             for server in self._parts.network.router.servers(self._context.datacenter)
             if server.node != own and server.has(methods.STATUS_HISTORY.capability)
         }
+
+    async def _copy(self) -> None:
+        others = self._others()
         self._positions = {node: row for node, row in self._positions.items() if node in others}
         self._refused_until = {
             node: until for node, until in self._refused_until.items() if until > self._clock()
@@ -129,7 +155,11 @@ class HistoryCopies:
                 for current in response.current:
                     if current.name not in self.recorded and not self._context.is_leader:
                         self._store.extend(current)
-                self._positions[node] = h.HistoryCopyRequest(response.epoch, response.version)
+                for pool in response.changes:
+                    self._store.changes.add(pool)
+                self._positions[node] = h.HistoryCopyRequest(
+                    response.epoch, response.version, change_version=response.change_version
+                )
                 if not response.has_more:
                     return
         except (UnknownMethodError, PermissionDeniedError):  # 0.3.0 lacks it. Remove in 0.5.0.

@@ -13,14 +13,18 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
+from proconsul.diagnostics.sites.history.describing import drafts, redacted
 from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.changes import ChangePool
 from proconsul.domain.diagnosis.findings import Severity
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import compute
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.sites.collector import SiteCollector
@@ -48,6 +52,8 @@ class HistoryKeeper:
         self._recording = Recording(self.store)
         self._gaps: dict[tuple[str, h.Period], int] = {}
         """The gaps whose accounts are missing, with the number of failed attempts."""
+        self._changing = asyncio.Lock()
+        """Guards the entries about changes on their way from the queue to their files."""
 
     async def run(self) -> None:
         """Records, copies and saves until it is cancelled."""
@@ -61,11 +67,30 @@ class HistoryKeeper:
                     self._note_gap(name)
                 self.copies.recorded = self._recording.current
                 await self.store.save()
+                await self.store_changes()
                 try:
                     await asyncio.sleep(LOOK_S)
                 except asyncio.CancelledError:
                     await self.store.save(is_stopping=True)
+                    await self.store_changes()
                     raise
+
+    async def store_changes(self) -> None:
+        """Describes the queued changes, and saves them with those that were copied."""
+        queue = self._context.changes
+        async with self._changing:
+            for name in list(queue.pending):
+                events = queue.pending[name][:]
+                entries = []
+                for entry, secret in await compute(drafts, events):
+                    entries.append(redacted(entry, secret, self._is_secret))
+                    await checkpoint()
+                self.store.changes.add(ChangePool(name, tuple(entries), queue.lost_ns.get(name, 0)))
+                queue.remove(name, len(events))
+            await self.store.changes.save()
+
+    def _is_secret(self, text: str) -> bool:
+        return self._parts.tokens.peek(text)[1] is not None
 
     async def _look(self) -> dict[str, Look]:
         context = self._context

@@ -5,18 +5,21 @@ Permissions are evaluated at the time of reading. Nothing is cached for a token.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.sites.history.change_reading import change_entries
 from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.catalog import cause_in_site
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.changes import ChangePool
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.runtime.workers import compute
@@ -38,6 +41,7 @@ async def read_history(
 ) -> h.HistoryReport:
     """Returns the report. Raises `NoPathToDatacenterError` if we keep no history of the named site."""
     context = parts.context
+    await keeper.store_changes()
     await keeper.copies.refresh
     store = keeper.store
     names = {context.datacenter}
@@ -54,7 +58,7 @@ async def read_history(
     earliest_s = min((episode.began_s for episode in firsts), default=now_s)
     period = min(until_s, parse_moment(request.since, now_s) or earliest_s), until_s
     sites = []
-    for name in [request.site] if request.site else sorted(names):
+    for name in () if request.kind else [request.site] if request.site else sorted(names):
         history = without_joining(store.read(name))
         of_site = await _site_authorizer(parts, request.token, authorizer, history)
         episodes = [*_joined(history), *_promotions(parts, name)]
@@ -65,7 +69,38 @@ async def read_history(
         sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
     primary = context.config.identity.primary_datacenter
     since, until = map(_time, period)
-    return h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
+    report = h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
+    if request.site not in ("", context.datacenter):
+        return report
+    return await compute(
+        _with_changes, report, [*store.changes.pools.values()], request, authorizer, now_s
+    )
+
+
+def _with_changes(
+    report: h.HistoryReport,
+    pools: Sequence[ChangePool],
+    request: h.HistoryRequest,
+    authorizer: Authorizer,
+    now_s: int,
+) -> h.HistoryReport:
+    """Adds who did what. Without `until`, no entry is too new, since another server's clock may be ahead."""
+    since_ns = parse_moment(request.since, now_s) * 10**9
+    until_s = parse_moment(request.until, now_s) or math.inf
+    service = go_lower(request.service)
+    selected = (
+        row
+        for pool in pools
+        for row in pool.changes
+        if since_ns <= row.at_ns and row.at_ns // 10**9 <= until_s
+        if request.kind in ("", row.kind) and service in ("", go_lower(row.name))
+    )
+    dropped_ns = max((pool.dropped_until_ns for pool in pools), default=0)
+    return replace(
+        report,
+        changes=change_entries(selected, authorizer),
+        changes_dropped_until=_time(dropped_ns // 10**9) if dropped_ns > since_ns else "",
+    )
 
 
 def without_joining(history: h.SiteHistory) -> h.SiteHistory:

@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.sites.history.change_store import ChangeStore
 from proconsul.domain.diagnosis.history import SiteHistory, merge, trim
 from proconsul.federation.status.history.files import HistoryFile
 
@@ -40,6 +41,7 @@ class HistoryStore:
         self.version = 0
         self.versions: dict[str, int] = {}
         """The `version` at which each settled part last changed."""
+        self.changes = ChangeStore(data_dir)
 
     def read(self, name: str) -> SiteHistory:
         """Returns all that is known about a site."""
@@ -71,6 +73,7 @@ class HistoryStore:
         """Reads the files. Damaged ones are ignored, so their time is unknown."""
         if self._data_dir is None:
             return
+        await self.changes.load()
         directory = self._data_dir / "history/sites"
         for path in await asyncio.to_thread(lambda: sorted(directory.glob("*.json"))):
             file = HistoryFile(self._data_dir, f"sites/{path.name}", SiteHistory)

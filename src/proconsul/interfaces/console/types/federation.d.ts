@@ -82,12 +82,22 @@ export interface SiteEntries {
   Entries: HistoryEntry[];
 }
 
+export interface ChangeEntry {
+  Time: string;
+  Author: string;
+  Outcome: string;
+  Summary: string;
+  Difference: string[];
+}
+
 export interface History {
   Datacenter: string;
   PrimaryDatacenter: string;
   Since: string;
   Until: string;
   Sites: SiteEntries[];
+  Changes: ChangeEntry[];
+  ChangesDroppedUntil: string;
 }
 
 export interface Hop extends Finding {

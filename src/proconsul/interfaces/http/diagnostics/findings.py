@@ -39,7 +39,7 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def history(api: HttpApi, req: ApiRequest) -> Response:
-    """Lists when the findings of each site began and ended."""
+    """Lists when the findings of each site began and ended, and who did what."""
     now_s = int(time.time())
     moments: dict[str, int] = {}
     for name in ("since", "until"):
@@ -57,6 +57,7 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
         service=req.first("service"),
         since=req.first("since"),
         until=req.first("until"),
+        kind=req.first("kind"),
     )
     try:
         report = await api.agent.rpc(methods.FEDERATION_FINDING_HISTORY, request)

@@ -217,16 +217,20 @@ OPERATIONS = (
         handler=Deferred("proconsul.interfaces.http.diagnostics.findings", "history"),
         cost=Cost.EVERYBODY,
         description=(
-            "Lists when the findings of each site began and ended. [The "
+            "Lists when the findings of each site began and ended, and who did what. [The "
             "history](federation-api.md#the-history) describes the response."
         ),
         needs=["operator:read"],
-        acl_note="It names only the services and peers that the token may read.",
+        acl_note=(
+            "It names only the services, peers and changed objects that the token may read. With "
+            "`kind`, only those permissions are needed."
+        ),
         parameters=[
             QueryParameter("site", str, "The only datacenter whose history is needed"),
             QueryParameter("service", str, "The only service whose findings are needed"),
             QueryParameter("since", str, "A duration before now, or a time in RFC 3339"),
             QueryParameter("until", str, "The end of the period, in the same form"),
+            QueryParameter("kind", str, "Lists only the primary's changes to objects of this kind"),
         ],
         returns=HistoryReport,
     ),

@@ -111,7 +111,10 @@ OPERATIONS = (
         ),
         needs=["service:write on the service"],
         supports=Supports.DC | Supports.BLOCKING | Supports.CACHED,
-        parameters=[QueryParameter("renew", bool, "Replaces the agent's cached certificate first")],
+        parameters=[
+            QueryParameter("renew", bool, "Replaces the agent's cached certificate first"),
+            QueryParameter("target", str, "What a person is about to call, for the history"),
+        ],
         returns=IssuedCert,
     ),
     ApiOperation(

@@ -11,7 +11,7 @@ import { OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {History, HistoryEntry, SiteEntries} from "../../types/federation.js" */
+/** @import {ChangeEntry, History, HistoryEntry, SiteEntries} from "../../types/federation.js" */
 /** @typedef {{fromMs: number, toMs: number}} Period */
 /** @typedef {{Began: string, Until: string}} Span */
 
@@ -33,7 +33,7 @@ export function findingHistory() {
   const ranges = Object.keys(RANGES).map((name) => [name, name]);
   const names = feed.value?.Sites.map((/** @type {SiteEntries} */ site) => site.Name) ?? [];
   return [
-    heading("History", "When each finding began and ended, and when nobody observed a site.", [
+    heading("History", "When each finding began and ended, when nobody observed a site, and who did what.", [
       sitePicker("in", [["", "All datacenters"], ...names]),
       switcher("Period", "last", [["", "Recent"], ...ranges]),
     ]),
@@ -63,7 +63,35 @@ function overview(history) {
     "Nothing was found in the observed parts of this period.",
   );
   const total = html`<span class="muted">${count(rows.length, "finding")}</span>`;
-  return [chart(history, sites, periodOf(history)), card("Findings", list, total)];
+  const isOwnSiteShown = ["", history.Datacenter].includes(parameter("in"));
+  return [chart(history, sites, periodOf(history)), card("Findings", list, total), isOwnSiteShown && changes(history)];
+}
+
+/**
+ * Each line of a difference is a row, because the rows of a long table have only one line.
+ * @param {History} history
+ */
+function changes({ Datacenter, Changes, ChangesDroppedUntil }) {
+  const rows = Changes.toReversed().flatMap((/** @type {ChangeEntry} */ change) => [
+    { time: moment(Date.parse(change.Time)), author: change.Author, text: change.Summary },
+    ...change.Difference.map((text) => ({ time: "", author: "", text })),
+  ]);
+  const list = table(
+    "Changes",
+    rows,
+    [
+      { name: "Time", width: "140px", cell: (row) => html`<span class="muted">${row.time}</span>` },
+      { name: "Who", width: "28%", cell: ({ author }) => html`<span title=${author}>${author}</span>` },
+      {
+        name: "What",
+        cell: ({ time, text }) => (time ? html`<span title=${text}>${text}</span>` : html`<code>${text}</code>`),
+      },
+    ],
+    "No change that this token may read was recorded in this period.",
+  );
+  const dropped = ChangesDroppedUntil && `. Some until ${moment(Date.parse(ChangesDroppedUntil))} are no longer kept`;
+  const total = html`<span class="muted">${count(Changes.length, "change")}${dropped}</span>`;
+  return card(`Who did what in ${Datacenter}`, list, total);
 }
 
 /**

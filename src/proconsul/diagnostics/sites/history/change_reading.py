@@ -1,0 +1,95 @@
+"""Selects the entries about changes that one token may read, and words them (ADR 98).
+
+Permissions are evaluated at the time of reading. An entry that the token may not read is left out entirely.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.diagnosis import changes as c
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, JWT_PROVIDER
+from proconsul.rpc import methods as m
+from proconsul.util.clock import rfc3339
+
+_PREDICATES = {
+    c.SIGN_IN: "signed in",
+    c.COMMIT: "changed the membership",
+    m.ACL_LOGOUT.name: "signed out",
+    m.INVITATION_CREATE.name: "created an invitation",
+    m.INVITATION_REVOKE.name: "revoked an invitation",
+    m.INVITATION_REDEEM.name: "enrolled a machine",
+    m.MACHINES_REVOKE.name: "revoked a machine",
+    m.MACHINES_GRANT.name: "changed the services of a machine",
+}
+_OF_OTHER_OUTCOMES = {
+    "denied": "was refused {}",
+    "unknown": "called {}, with an unknown outcome",
+    "failure": "called {}, which failed after these changes",
+}
+
+
+def may_read_change(authorizer: Authorizer, change: c.RecordedChange) -> bool:
+    """Returns True if the token may read the object of an entry.
+
+    The entry is about                       The token needs
+    a config entry or intentions             what a read of that entry needs
+    a certificate or a call of a person      `acl:read`, and `service:read` on the identity
+    ACLs, membership, sign-ins               `acl:read`
+    an object whose name was redacted        `acl:write`
+    a failed write to config entries         `acl:write`, because its details can name many of them
+    """
+    is_about_entries = change.action.startswith(("ConfigEntry.", "Intention."))
+    if change.is_name_redacted or (is_about_entries and change.kind not in ENTRY_TYPES):
+        return authorizer.acl_write()
+    if change.kind == JWT_PROVIDER and not authorizer.secret_keys_read():
+        return False  # A provider with a secret key is hidden, and the entry does not say whether it has one.
+    if is_about_entries:
+        return ENTRY_TYPES[change.kind](name=change.name).can_read(authorizer)
+    return authorizer.acl_read() and (
+        change.kind != c.IDENTITY or authorizer.service_read(change.name)
+    )
+
+
+def change_entries(
+    changes: Iterable[c.RecordedChange], authorizer: Authorizer
+) -> tuple[c.ChangeEntry, ...]:
+    """Returns the entries that the token may read, the oldest first."""
+    readable = (row for row in changes if may_read_change(authorizer, row))
+    return tuple(
+        c.ChangeEntry(
+            time=rfc3339(row.at_ns // 10**9) or "",
+            author=_author(row.author, authorizer),
+            accessor=row.author.accessor_id,
+            action=row.action,
+            outcome=row.outcome,
+            kind=row.kind,
+            name=row.name,
+            summary=_summary(row),
+            difference=row.difference,
+        )
+        for row in sorted(readable, key=lambda row: row.at_ns)
+    )
+
+
+def _author(author: c.ChangeAuthor, authorizer: Authorizer) -> str:
+    """A token's description is shown only to those who may read the token."""
+    if author.person or not author.accessor_id:
+        return author.person or author.description or "an unidentified caller"
+    is_described = author.description and authorizer.acl_read()
+    return f"the token {author.accessor_id}" + (f" ({author.description})" if is_described else "")
+
+
+def _summary(row: c.RecordedChange) -> str:
+    if row.outcome != "success":
+        predicate = _OF_OTHER_OUTCOMES.get(row.outcome, "called {}").format(row.action)
+    elif row.action == m.FEDERATION_REPORT_DIAL.name:
+        return f'dialled "{row.details}" as {row.name} [the client\'s own word]'
+    elif row.kind == c.IDENTITY:
+        predicate = f"got a certificate for {row.name}"
+    elif row.kind:
+        return f"{row.details} the {row.kind} {row.name}"
+    else:
+        predicate = _PREDICATES.get(row.action, f"called {row.action}")
+    return f"{predicate}: {row.details}" if row.details else predicate

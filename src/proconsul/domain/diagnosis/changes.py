@@ -1,0 +1,131 @@
+"""Who did what: the history's entries about changes, sign-ins and enrolments, and their limits (ADR 98).
+
+An entry is redacted before it is stored, and never changes. There is no I/O here, and Consul has none of
+these types.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from proconsul.domain.base import GoStruct, ReportRecord
+
+# Entries compete for capacity only within their pool. Each branch has another one, for its own calls.
+CONFIGURATION = "configuration"
+ACLS = "acls"
+MEMBERSHIP = "membership"
+SIGN_INS = "sign-ins"
+CALLS = "calls"
+AUTOMATIC = "automatic"
+REFUSALS = "refusals"
+BRANCH_POOL_PREFIX = "branch-"
+_CAPACITIES = {
+    CONFIGURATION: 1000,
+    ACLS: 1000,
+    MEMBERSHIP: 1000,
+    SIGN_INS: 1000,
+    CALLS: 1000,
+    AUTOMATIC: 200,
+    REFUSALS: 200,
+}
+BRANCH_CAPACITY = 50
+
+# The kinds of objects, besides those of config entries.
+TOKEN = "token"
+POLICY = "policy"
+ROLE = "role"
+BINDING_RULE = "binding-rule"
+AUTH_METHOD = "auth-method"
+IDENTITY = "identity"
+
+# These actions are not the names of RPCs.
+SIGN_IN = "sign-in"
+COMMIT = "Membership.Commit"
+
+
+class ChangeAuthor(GoStruct, frozen=True):
+    """Who made a request. All fields are empty without ACLs."""
+
+    person: str = ""
+    accessor_id: str = ""
+    description: str = ""
+    """That of the token. Without a token, it says what is known about the sender."""
+    group: str = ""
+    """Authors of one group share their capacity, such as all tokens of a person or of an auth method."""
+
+
+class RecordedChange(GoStruct, frozen=True):
+    """One thing that somebody did to one object."""
+
+    at_ns: int
+    id: int
+    """A random number, by which the copies of an entry are recognised."""
+    pool: str
+    author: ChangeAuthor
+    action: str
+    """The name of the RPC, as in the audit log, or `SIGN_IN` or `COMMIT`."""
+    outcome: str = "success"
+    """`success`, `denied`, or `unknown` if the write may have taken effect."""
+    kind: str = ""
+    name: str = ""
+    """With `kind`, the object. It decides who may read the entry."""
+    is_name_redacted: bool = False
+    """True if `name` is not the object's own, so that no ACL rule for it can be evaluated."""
+    details: str = ""
+    difference: tuple[str, ...] = ()
+
+
+class ChangePool(GoStruct, frozen=True):
+    """The entries of one pool, or a part of them. They are sorted by time."""
+
+    name: str
+    changes: tuple[RecordedChange, ...] = ()
+    dropped_until_ns: int = 0
+    """The time of the latest entry that was evicted or lost. The pool is complete only after it."""
+
+
+class ChangeEntry(ReportRecord, frozen=True):
+    """A `RecordedChange` as a reader sees it. The time is in RFC 3339."""
+
+    time: str
+    author: str
+    """A person's name, or else a phrase that says what is known."""
+    accessor: str
+    action: str
+    outcome: str
+    kind: str
+    name: str
+    summary: str
+    """The predicate of a sentence about the author."""
+    difference: tuple[str, ...]
+
+
+def merge_pool(first: ChangePool, *others: ChangePool) -> ChangePool:
+    """Returns the union of these parts of one pool, within its capacity.
+
+    A busy or hostile author must not evict the entries of others. So every author's newest entry is kept
+    first, then everybody's second newest, and so on. More entries never rescue an evicted one, so all servers
+    get the same result, in whichever order they merge.
+
+        a pool for 1000 gets               it keeps
+        5 of Ada, then 9000 of a script    all 5 of Ada, and the newest 995 of the script
+        800 of Ada, then 800 of Bob        the newest 500 of each
+    """
+    parts = first, *others
+    unique = {(row.at_ns, row.id): row for part in parts for row in part.changes}
+    newest_first = [unique[key] for key in sorted(unique, reverse=True)]
+    ranked = sorted(enumerate(_ranks(newest_first)), key=lambda pair: pair[1])
+    evicted = {position for position, _ in ranked[_CAPACITIES.get(first.name, BRANCH_CAPACITY) :]}
+    kept = [row for position, row in enumerate(newest_first) if position not in evicted]
+    losses = [part.dropped_until_ns for part in parts]
+    losses += (newest_first[position].at_ns for position in evicted)
+    return ChangePool(first.name, tuple(reversed(kept)), max(losses))
+
+
+def _ranks(newest_first: Iterable[RecordedChange]) -> Iterable[int]:
+    """Yields for each entry how many newer ones its author has."""
+    counts = Counter[str]()
+    for row in newest_first:
+        yield counts[row.author.group]
+        counts[row.author.group] += 1
