@@ -38,8 +38,8 @@ def difference(before: Any, after: Any) -> list[str]:
     removed = [line for line in old if line not in new]
     added = [line for line in new if line not in old]
     lines = [*(f"- {line}" for line in removed), *(f"+ {line}" for line in added)]
-    for line in new:
-        if line in old and (names := _changed_fields(old[line], new[line])):
+    for line, item in new.items():
+        if names := _changed_fields(old.get(line), item):
             lines.append(f"~ {line} (its {', '.join(names)} changed)")
     shown = {line.partition(":")[0] for line in (*old, *new)}
     hidden = (name for name in _changed_fields(before, after) if name not in shown)

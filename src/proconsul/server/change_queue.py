@@ -58,10 +58,10 @@ current_change: ContextVar[PendingChange | None] = ContextVar("current_change", 
 
 
 class ChangeQueue:
-    """Nothing here blocks."""
+    """Only `until_news` waits."""
 
     def __init__(self) -> None:
-        self.filled = Signal()
+        self._filled = Signal()
         self.has_news = False
         """True if an event was queued since the other servers were last informed."""
         self.pending: dict[str, list[PendingChange]] = {}
@@ -78,7 +78,12 @@ class ChangeQueue:
         else:
             self.lost_ns[change.pool] = change.at_ns
         self.has_news = True
-        self.filled.fire()
+        self._filled.fire()
+
+    async def until_news(self) -> None:
+        """Returns once `has_news` is set."""
+        if not self.has_news:
+            await self._filled.wait(None)
 
     def remove(self, pool: str, count: int) -> None:
         """Removes the oldest events of a pool, once they are stored."""

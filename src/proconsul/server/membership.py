@@ -17,7 +17,7 @@ from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_changes import MembershipChange, changes, may_revoke
 from proconsul.domain.federation.membership_rows import Revocation
 from proconsul.domain.federation.pruning import exposed_signers, server_revocations
-from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.federation.unrelated_branches import without_unknown_branches
@@ -222,6 +222,19 @@ class MembershipTracker:
         context.changes.note_membership(changes(before, after) if rows else ())
         self.learn(added)
         return self.refresh()
+
+    async def update_roles(self, change: Callable[[], Roles]) -> None:
+        """Stores the roles that `change` derives from the present ones. Raises its errors, and Raft's."""
+        made: list[MembershipChange] = []
+
+        def update(_stored: Roles | None) -> Roles:
+            before = self.refresh().roles
+            after = change()
+            made.extend(changes(Membership(before), Membership(after)))
+            return after
+
+        await self._context.update_record(ROLES, update)
+        self._context.changes.note_membership(made)
 
     async def follow_log(self) -> None:
         """Follows the rows in Raft until it is cancelled."""

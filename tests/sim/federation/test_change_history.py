@@ -169,6 +169,39 @@ def test_changes_outlive_their_leader_and_a_power_cut(federation: Federation) ->
     assert [len(changes(server, Name="db")) for server in survivors] == [1, 1]
 
 
+@starts_from(client_in_secondary)
+def test_a_conflict_in_config_apply_names_the_author_of_the_other_change(
+    federation: Federation,
+) -> None:
+    s1, _, c2 = federation.machines.values()
+    pipeline = token_with(s1, "pipeline", 'service "db" { policy = "write" intentions = "write" }')
+    ada = person(s1, "ada")
+    folder = federation.directory / "policy"
+    folder.mkdir()
+    (folder / "db.json").write_text(json.dumps(intentions("db", "allow")))
+    s1.run(f"config apply {folder}", token=pipeline)
+    write(s1, "/v1/config", intentions("db", "deny"), ada)
+    for machine in (s1, c2):
+        result = machine.try_run(f"config apply {folder}", token=pipeline)
+        assert "(last recorded change: by ada at 20" in result.output
+
+
+@pytest.mark.slow
+@starts_from(client_in_secondary)
+def test_a_promotion_and_a_removal_have_their_author(federation: Federation) -> None:
+    s1, t1, _ = federation.machines.values()
+    ada = person(s1, "ada")
+    federation.sleep(5)
+    t1.run("federation promote dc2", token=ada)
+    assert [row["Author"] for row in changes(s1, Action="Federation.Promote")] == ["ada"]
+    assert "+ op=promote datacenter=dc2" in str(changes(s1))
+    s1.power_off()
+    federation.sleep(60)
+    t1.run("federation remove -force dc1", token=ada)
+    (removal,) = changes(t1, Action="Federation.Remove")
+    assert (removal["Author"], removal["Difference"][0]) == ("ada", "+ op=remove datacenter=dc1")
+
+
 @pytest.mark.slow
 @starts_from(only_primary)
 def test_a_restore_does_not_rewind_the_changes(federation: Federation) -> None:
@@ -176,6 +209,7 @@ def test_a_restore_does_not_rewind_the_changes(federation: Federation) -> None:
     snapshot = s1.http("GET", "/v1/snapshot").body
     write(s1, "/v1/config", intentions("db", "allow"))
     assert s1.http("PUT", "/v1/snapshot", snapshot).status == 200
+    federation.sleep(3)
     s1.restart()
     federation.sleep(20)
     assert s1.http("GET", "/v1/config/service-intentions/db").status == 404

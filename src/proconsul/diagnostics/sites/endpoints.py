@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
 START_S = 15.0
 """The history begins so long after a server's start, which would otherwise be recorded as faults."""
-BATCH_S = 2.0
-"""Changes are collected for so long, and then saved and announced together."""
 
 
 def site_findings(parts: SiteParts) -> Subsystem:
@@ -76,17 +74,8 @@ def site_findings(parts: SiteParts) -> Subsystem:
         await (await keeper()).run()
 
     async def keep_changes() -> None:
-        queue = parts.context.changes
-        while True:
-            if not queue.has_news:
-                await queue.filled.wait(None)
-            source = await keeper()
-            try:
-                await asyncio.sleep(BATCH_S)
-            finally:  # It also saves them if the server stops.
-                queue.has_news = False
-                await source.store_changes()
-            await source.copies.announce_changes()
+        await parts.context.changes.until_news()
+        await (await keeper()).keep_changes()
 
     async def of_own_site(request: SiteReportRequest, _call: Call) -> SiteReport:
         return await (await collector()).own.respond(request)

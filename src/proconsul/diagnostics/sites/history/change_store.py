@@ -25,7 +25,7 @@ class ChangeStore:
         self._files: dict[str, HistoryFile[ChangePool]] = {}
         self.pools: dict[str, ChangePool] = {}
         self.version = 0
-        self._arrivals: dict[tuple[int, int], tuple[int, RecordedChange]] = {}
+        self._arrivals: dict[tuple[str, int, int], tuple[int, RecordedChange]] = {}
         """All kept entries, each with the `version` at which it arrived, in that order."""
 
     def add(self, part: ChangePool) -> None:
@@ -36,8 +36,8 @@ class ChangeStore:
             return
         self.pools[part.name] = after
         self._file(part.name).is_outdated = True
-        kept = {(row.at_ns, row.id): row for row in after.changes}
-        for key in {(row.at_ns, row.id) for row in before.changes} - kept.keys():
+        kept = {(part.name, row.at_ns, row.id): row for row in after.changes}
+        for key in {(part.name, row.at_ns, row.id) for row in before.changes} - kept.keys():
             self._arrivals.pop(key, None)
         for key, row in kept.items():
             if key not in self._arrivals:

@@ -115,7 +115,7 @@ def _object(change: PendingChange) -> tuple[str, str, str]:
 def redacted(
     entry: c.RecordedChange, secret: str, is_secret: Callable[[str], bool]
 ) -> c.RecordedChange:
-    """Returns the entry as it is stored. `secret` is the request's token, and `is_secret` knows all others."""
+    """Returns the entry as it is stored. `secret` is the request's token. `is_secret` knows the others."""
     redactor = Redactor(secret, is_secret, LINES_MAX)
 
     def clean(text: str) -> str:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 LOOK_S = 5.0
 COPY_S = 30.0
+BATCH_S = 2.0
+"""Changes are collected for so long, and then saved and announced together."""
 ACCOUNT_ATTEMPTS_MAX = 5
 CONTACTS_MAX = 16
 """How many silent neighbours a site records."""
@@ -74,6 +76,20 @@ class HistoryKeeper:
                     await self.store.save(is_stopping=True)
                     await self.store_changes()
                     raise
+
+    async def keep_changes(self) -> None:
+        """Stores and announces this server's changes until it is cancelled, and then stores the last ones."""
+        queue = self._context.changes
+        try:
+            while True:
+                await queue.until_news()
+                await asyncio.sleep(BATCH_S)
+                queue.has_news = False
+                await self.store_changes()
+                await self.copies.announce_changes()
+        except asyncio.CancelledError:
+            await self.store_changes()
+            raise
 
     async def store_changes(self) -> None:
         """Describes the queued changes, and saves them with those that were copied."""

@@ -21,7 +21,7 @@ from proconsul.domain.federation.promotion import (
     PromoteRequest,
     PromotionPlan,
 )
-from proconsul.domain.federation.roles import ROLES, Promotion, Roles
+from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.federation.primary.fence import open_handover
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -53,9 +53,8 @@ async def begin(context: ServerContext, plan: PromotionPlan) -> None:
 
 async def commit(context: ServerContext, promotion: Promotion) -> None:
     """Begins the promotion's epoch. Raises `DomainError` if another promotion was faster."""
-    await context.update_record(
-        ROLES,
-        lambda _: _require_epoch(context, promotion.epoch, promotion.primary).promoted(promotion),
+    await context.membership.update_roles(
+        lambda: _require_epoch(context, promotion.epoch, promotion.primary).promoted(promotion)
     )
     context.membership.refresh()
 

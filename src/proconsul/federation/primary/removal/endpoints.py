@@ -19,7 +19,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, RolesRequest
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.removal import Removal, RemovalRequest
-from proconsul.domain.federation.roles import ROLES, Roles
+from proconsul.domain.federation.roles import Roles
 from proconsul.enrolment.invitations import invitations_to, summarize
 from proconsul.enrolment.tokens import reconcile, stored_rows
 from proconsul.federation.primary.removal.connections import removal_effect
@@ -177,14 +177,14 @@ class _Removals:
     async def _commit(self, target: str, *, removed: bool, cuts: bool) -> None:
         context = self._context
 
-        def change(_stored: Roles | None) -> Roles:
+        def change() -> Roles:
             roles = context.membership.refresh().roles.with_removal(target, removed=removed)
             return roles.with_cutoff(target) if cuts else roles
 
         async with context.shared_writes.admit():
             if not context.config.identity.is_primary:
                 raise DomainError("nothing was changed, because the primary has moved: try again")
-            await context.update_record(ROLES, change)
+            await context.membership.update_roles(change)
         log.warning(
             "an operator %s the datacenter %s", "removed" if removed else "admitted", target
         )
