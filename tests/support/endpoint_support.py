@@ -26,6 +26,7 @@ from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.catalog.endpoints import catalog
+from proconsul.server.change_queue import ChangeQueue
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
 from proconsul.server.in_flight import WritesInFlight
@@ -124,6 +125,7 @@ class ServerInMemory:
         self.is_empty = False
         self.recovered_ms = 0
         self.restores = 0
+        self.changes = ChangeQueue()
         self.is_branch = False
         self.is_leader = True
         self.refuses = 0
@@ -133,7 +135,7 @@ class ServerInMemory:
         self.membership = MembershipTracker(self)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
-            witness=SimpleNamespace(respond=_no_work),
+            witness=SimpleNamespace(respond=_no_work, has_left=lambda _: False),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
             router=Router("dc1", self.rng),

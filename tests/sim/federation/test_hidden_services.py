@@ -53,7 +53,15 @@ def faults_that_name_services(federation: Federation) -> None:
 
 
 def views(server: Machine, token: str) -> dict[str, str]:
-    shown = {path: json.dumps(server.get(path, token)) for path in PATHS}
+    responses = {path: server.get(path, token) for path in PATHS}
+    history = responses["/v1/internal/federation/history"]
+    history["Changes"] = [  # A change may name a config entry that the token can read anyway.
+        row
+        for row in history["Changes"]
+        if not row["Name"]
+        or server.http("GET", f"/v1/config/{row['Kind']}/{row['Name']}", token=token).status != 200
+    ]
+    shown = {path: json.dumps(response) for path, response in responses.items()}
     shown["status"] = server.try_run("federation status -format json", token=token).output
     return shown
 

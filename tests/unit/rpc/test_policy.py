@@ -29,7 +29,7 @@ UNPROTECTED = {
     "Machines.Withdraw",
     # A successor would miss nothing of these.
     "ACL.ReplicationStatus", "Coordinate.Update", "Federation.CatchUp", "Internal.EventFire",
-    "Internal.KeyringOperation", "Internal.ReplicationProblems",
+    "Federation.ReportDial", "Internal.KeyringOperation", "Internal.ReplicationProblems",
 }  # fmt: skip
 
 
