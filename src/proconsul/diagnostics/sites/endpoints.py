@@ -77,6 +77,10 @@ def site_findings(parts: SiteParts) -> Subsystem:
         await parts.context.changes.until_news()
         await (await keeper()).keep_changes()
 
+    async def accept_dial(_request: DialReport, _call: Call) -> bool:  # noqa: ASYNC124 - it is a handler
+        """`ChangeObserver` records the call if it is a person's."""
+        return True
+
     async def of_own_site(request: SiteReportRequest, _call: Call) -> SiteReport:
         return await (await collector()).own.respond(request)
 
@@ -93,12 +97,7 @@ def site_findings(parts: SiteParts) -> Subsystem:
             Endpoint(methods.FEDERATION_FINDINGS, Cost.EVERYBODY, of_all_sites),
             Endpoint(methods.STATUS_HISTORY, Cost.EVERYBODY, copy_history, needs_token=False),
             Endpoint(methods.FEDERATION_FINDING_HISTORY, Cost.EVERYBODY, history),
-            Endpoint(methods.FEDERATION_REPORT_DIAL, Cost.POINT, _accept_dial),
+            Endpoint(methods.FEDERATION_REPORT_DIAL, Cost.POINT, accept_dial),
         ],
         loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )
-
-
-async def _accept_dial(_request: DialReport, _call: Call) -> bool:
-    """`ChangeObserver` records the call if it is a person's."""
-    return True

@@ -22,14 +22,18 @@ from proconsul.domain.acl.people import description_of
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest
-from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.errors import EnrolmentRefusedError, UnknownMethodError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import service_intentions as si
+from proconsul.domain.mesh.config_entries.forms import make
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.rpc import methods as m
+from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
 from tests.support.promotion_support import MASTER, federation
+from tests.unit.diagnostics.sites.history.test_peer_history import two_servers
 
 
 def change(at_ns: int, author: str, pool: str = c.CONFIGURATION) -> c.RecordedChange:
@@ -208,3 +212,29 @@ async def test_a_write_does_not_wait_for_a_hanging_disk_and_routine_handlers_sta
         observer = observing.ChangeObserver(server.context, server.acl)
         for method in (m.KVS_APPLY, m.TXN_APPLY, m.CATALOG_REGISTER, m.ACL_LOGIN):
             assert observer.observe(Endpoint(method, Cost.WRITE, hang)).handler is hang
+
+
+async def test_a_server_without_the_history_is_left_alone_and_gets_all_after_its_upgrade(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keeper, "BATCH_S", 0.0)
+    async with two_servers(tmp_path) as (leader, follower):
+        send = leader.routes.send
+        refusals = []
+
+        async def as_0_3_0(to: Destination, name: str, body: bytes, deadline: float) -> bytes:
+            if name == m.STATUS_HISTORY.name:
+                refusals.append(name)
+                raise UnknownMethodError(f"method {name}")
+            return await send(to, name, body, deadline)
+
+        monkeypatch.setattr(leader.routes, "send", as_0_3_0)
+        await recorded(leader, "")
+        for name in ("web", "db"):
+            request = ConfigEntryRequest(
+                op="upsert", datacenter="dc1", entry=make("service-defaults", name)
+            )
+            await leader.call(m.CONFIG_ENTRY_APPLY, request)
+            await recorded(leader, "")
+        assert len(refusals) == 1
+        assert [row.name for row in await recorded(follower, "ConfigEntry.Apply")] == ["web", "db"]
