@@ -9,6 +9,8 @@ from collections.abc import Callable
 import pytest
 
 from proconsul.acl import remote_rows
+from proconsul.diagnostics.sites.history import change_store
+from proconsul.domain.diagnosis import changes
 from proconsul.federation.sync import history
 from proconsul.mesh.ca import leaf
 from proconsul.mesh.proxycfg import mesh_instances
@@ -60,6 +62,8 @@ def lower_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "CHANGED_KEYS_MAX", 4)
     monkeypatch.setattr(watch, "LOCAL_INDEXES_MAX", 0)
     monkeypatch.setattr(watch, "_CHANGES_KEPT", 0)
+    monkeypatch.setattr(changes, "_CAPACITIES", dict.fromkeys(changes._CAPACITIES, 2))
+    monkeypatch.setattr(change_store, "FORMER_BRANCHES_MAX", 1)
 
 
 def churn_data(federation: Federation, name: str) -> None:

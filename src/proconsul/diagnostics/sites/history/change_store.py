@@ -6,15 +6,22 @@ Each pool has a file, which is written only after that pool has changed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
 from urllib.parse import quote
 
-from proconsul.domain.diagnosis.changes import ChangePool, RecordedChange, merge_pool
+from proconsul.domain.diagnosis.changes import (
+    BRANCH_POOL_PREFIX,
+    ChangePool,
+    RecordedChange,
+    merge_pool,
+)
 from proconsul.federation.status.history.files import HistoryFile
 
 CHANGES_PER_RESPONSE = 200
+FORMER_BRANCHES_MAX = 64
 
 
 class ChangeStore:
@@ -74,10 +81,30 @@ class ChangeStore:
     async def save(self) -> None:
         """Writes the files of the pools that have changed. Calls must not overlap."""
         for name, file in list(self._files.items()):
-            await file.save(self.pools[name])
+            if pool := self.pools.get(name):
+                await file.save(pool)
+
+    async def forget_former_branches(self, members: Collection[str]) -> None:
+        """Keeps the pools of the `FORMER_BRANCHES_MAX` other branches that have called last."""
+        former = sorted(
+            (max((row.at_ns for row in pool.changes), default=0), name)
+            for name, pool in self.pools.items()
+            if name.startswith(BRANCH_POOL_PREFIX)
+            and name.removeprefix(BRANCH_POOL_PREFIX) not in members
+        )
+        for _, name in former[:-FORMER_BRANCHES_MAX]:
+            del self._files[name]
+            for row in self.pools.pop(name).changes:
+                del self._arrivals[name, row.at_ns, row.id]
+            if self._data_dir:
+                with suppress(OSError):
+                    await asyncio.to_thread((self._data_dir / "history" / _path(name)).unlink)
 
     def _file(self, name: str) -> HistoryFile[ChangePool]:
         if name not in self._files:
-            path = f"changes/{quote(name, safe='', errors='replace')}.json"
-            self._files[name] = HistoryFile(self._data_dir, path, ChangePool)
+            self._files[name] = HistoryFile(self._data_dir, _path(name), ChangePool)
         return self._files[name]
+
+
+def _path(name: str) -> str:
+    return f"changes/{quote(name, safe='', errors='replace')}.json"

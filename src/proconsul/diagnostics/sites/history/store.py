@@ -96,6 +96,7 @@ class HistoryStore:
 
     async def forget_former_sites(self, members: Collection[str]) -> None:
         """Keeps the `FORMER_SITES_MAX` other sites that were observed last."""
+        await self.changes.forget_former_branches(members)
         former = self.settled.keys() - members
         ranked = sorted(former, key=lambda name: (self.settled[name].observed[-1:], name))
         for name in ranked[:-FORMER_SITES_MAX]:

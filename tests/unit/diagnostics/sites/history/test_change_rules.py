@@ -238,3 +238,16 @@ async def test_a_server_without_the_history_is_left_alone_and_gets_all_after_its
             await recorded(leader, "")
         assert len(refusals) == 1
         assert [row.name for row in await recorded(follower, "ConfigEntry.Apply")] == ["web", "db"]
+
+
+async def test_only_the_oldest_former_branches_lose_their_entries(tmp_path: Path) -> None:
+    store = ChangeStore(tmp_path)
+    names = [c.ACLS, *(f"branch-shop{number}" for number in range(67))]
+    for at_ns, name in enumerate(names, start=1):
+        store.add(c.ChangePool(name, (change(at_ns, "", name),)))
+    await store.save()
+    await store.forget_former_branches({"shop0"})
+    restarted = ChangeStore(tmp_path)
+    await restarted.load()
+    assert set(names) - restarted.pools.keys() == {"branch-shop1", "branch-shop2"}
+    assert {part.name for part in store.since(0)[0]} == restarted.pools.keys()
