@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.history import (
+    DialReport,
     HistoryCopy,
     HistoryCopyRequest,
     HistoryReport,
@@ -57,7 +58,12 @@ def site_findings(parts: SiteParts) -> Subsystem:
         return await (await keeper()).copies.respond(request)
 
     async def history(request: HistoryRequest, call: Call) -> HistoryReport:
-        call.authorizer.require("operator:read")
+        identity = parts.context.config.identity
+        if not request.kind:
+            call.authorizer.require("operator:read")
+        elif not identity.is_primary:
+            method = methods.FEDERATION_FINDING_HISTORY
+            return await parts.context.call_datacenter(method, identity.primary_datacenter, request)
         source = await keeper()
         from proconsul.diagnostics.sites.history.reading import read_history
 
@@ -66,6 +72,14 @@ def site_findings(parts: SiteParts) -> Subsystem:
     async def keep_history() -> None:
         await asyncio.sleep(START_S)
         await (await keeper()).run()
+
+    async def keep_changes() -> None:
+        await parts.context.changes.until_news()
+        await (await keeper()).keep_changes()
+
+    async def accept_dial(_request: DialReport, _call: Call) -> bool:  # noqa: ASYNC124 - it is a handler
+        """`ChangeObserver` records the call if it is a person's."""
+        return True
 
     async def of_own_site(request: SiteReportRequest, _call: Call) -> SiteReport:
         return await (await collector()).own.respond(request)
@@ -83,6 +97,7 @@ def site_findings(parts: SiteParts) -> Subsystem:
             Endpoint(methods.FEDERATION_FINDINGS, Cost.EVERYBODY, of_all_sites),
             Endpoint(methods.STATUS_HISTORY, Cost.EVERYBODY, copy_history, needs_token=False),
             Endpoint(methods.FEDERATION_FINDING_HISTORY, Cost.EVERYBODY, history),
+            Endpoint(methods.FEDERATION_REPORT_DIAL, Cost.POINT, accept_dial),
         ],
-        loops={"site-findings": follow, "finding-history": keep_history},
+        loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )

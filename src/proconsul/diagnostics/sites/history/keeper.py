@@ -14,21 +14,27 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
+from proconsul.diagnostics.sites.history.describing import drafts, redacted
 from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.changes import ChangePool
 from proconsul.domain.diagnosis.findings import Finding, Severity
 from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import compute
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.sites.collector import SiteCollector
 
 LOOK_S = 5.0
 COPY_S = 30.0
+BATCH_S = 2.0
+"""Changes are collected for so long, and then saved and announced together."""
 ACCOUNT_ATTEMPTS_MAX = 5
 CONTACTS_MAX = 16
 """How many silent neighbours a site records."""
@@ -50,6 +56,8 @@ class HistoryKeeper:
         self._recording = Recording(self.store)
         self._gaps: dict[tuple[str, h.Period], int] = {}
         """The gaps whose accounts are missing, with the number of failed attempts."""
+        self._changing = asyncio.Lock()
+        """Guards the entries about changes on their way from the queue to their files."""
 
     async def run(self) -> None:
         """Records, copies and saves until it is cancelled."""
@@ -63,11 +71,44 @@ class HistoryKeeper:
                     self._note_gap(name)
                 self.copies.recorded = self._recording.current
                 await self.store.save()
+                await self.store_changes()
                 try:
                     await asyncio.sleep(LOOK_S)
                 except asyncio.CancelledError:
                     await self.store.save(is_stopping=True)
+                    await self.store_changes()
                     raise
+
+    async def keep_changes(self) -> None:
+        """Stores and announces this server's changes until it is cancelled, and then stores the last ones."""
+        queue = self._context.changes
+        try:
+            while True:
+                await queue.until_news()
+                await asyncio.sleep(BATCH_S)
+                queue.has_news = False
+                await self.store_changes()
+                await self.copies.announce_changes()
+        except asyncio.CancelledError:
+            await self.store_changes()
+            raise
+
+    async def store_changes(self) -> None:
+        """Describes the queued changes, and saves them with those that were copied."""
+        queue = self._context.changes
+        async with self._changing:
+            for name in list(queue.pending):
+                events = queue.pending[name][:]
+                entries = []
+                for entry, secret in await compute(drafts, events):
+                    entries.append(redacted(entry, secret, self._is_secret))
+                    await checkpoint()
+                self.store.changes.add(ChangePool(name, tuple(entries), queue.lost_ns.get(name, 0)))
+                queue.remove(name, len(events))
+            await self.store.changes.save()
+
+    def _is_secret(self, text: str) -> bool:
+        return self._parts.tokens.peek(text)[1] is not None
 
     async def _look(self) -> dict[str, Look]:
         """Returns the present state of each site that this server records. A follower records none."""

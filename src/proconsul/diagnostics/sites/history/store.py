@@ -21,6 +21,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.sites.history.change_store import ChangeStore
 from proconsul.domain.diagnosis.history import SiteHistory, merge, trim
 from proconsul.federation.status.history.files import HistoryFile
 
@@ -46,6 +47,7 @@ class HistoryStore:
         self.version = 0
         self.versions: dict[str, int] = {}
         """The `version` at which each settled part last changed."""
+        self.changes = ChangeStore(data_dir)
 
     def read(self, name: str) -> SiteHistory:
         """Returns all that is known about a site."""
@@ -77,6 +79,7 @@ class HistoryStore:
         """Reads the files. Damaged ones are ignored, so their time is unknown."""
         if self._data_dir is None:
             return
+        await self.changes.load()
         directory = self._data_dir / "history/sites"
         for path in await asyncio.to_thread(lambda: sorted(directory.glob("*.json"))):
             file = HistoryFile(self._data_dir, f"sites/{path.name}", SiteHistory)
@@ -99,6 +102,7 @@ class HistoryStore:
 
     async def forget_former_sites(self, members: Collection[str]) -> None:
         """Keeps the `FORMER_SITES_MAX` other sites that were observed last."""
+        await self.changes.forget_former_branches(members)
         former = self.settled.keys() - members
         ranked = sorted(former, key=lambda name: (self.settled[name].observed[-1:], name))
         for name in ranked[:-FORMER_SITES_MAX]:
