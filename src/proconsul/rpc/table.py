@@ -37,7 +37,7 @@ branches finds no such method."""
 
 _ACCESS_SERVICES = frozenset((
     "ACL", "AgentCA", "ConfigEntry", "ConnectCA", "Federation", "Intention", "Invitation", "Machines",
-    "Peering", "Replication",
+    "Peering", "People", "Replication",
 ))  # fmt: skip
 
 
