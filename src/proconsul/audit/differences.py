@@ -1,6 +1,6 @@
 """Compares two versions of an object in the fields that `audit.objects` lists.
 
-Of any other field, only the name appears. The lines are not redacted yet. There is no I/O here.
+Any other field appears only by its name. The lines are not redacted yet. There is no I/O here.
 
     - sources: name=web action=allow
     + sources: name=web action=deny
@@ -16,13 +16,13 @@ from typing import Any
 from proconsul.audit.objects import listed_fields
 
 _OF_UNLISTED_ROWS = "sources"
-"""The audit log shows no other content of a config entry."""
+"""The field to show of a type that `audit.objects` does not list, such as a config entry."""
 _BOOKKEEPING = ("raw_hash", "raw_legacy", "hash", "create_index", "modify_index", "precedence")
-"""Fields that begin like this follow from the others, or change with every write."""
+"""Fields with these prefixes are ignored, because they are derived or change with every write."""
 
 
 def phrase(value: Any) -> str:
-    """Returns a value on one line. Of a struct, only the listed fields appear."""
+    """Returns a value on one line. A struct shows only its listed fields."""
     if isinstance(value, str | int):
         return str(value)
     if isinstance(value, list | tuple):

@@ -1,7 +1,8 @@
 """Keeps the token of `login -type=oidc` for later commands, in a file that only its user can read.
 
-Each file is named after this machine and the agent's address, and a token goes only to the address of its
-file. The machine counts because a home directory may be shared, and `127.0.0.1` is another agent on each.
+Each file is named after this machine and the agent's address, and its token is sent only to that address.
+The name includes the machine because several machines may share a home directory, and `127.0.0.1` is a
+different agent on each of them.
 """
 
 from __future__ import annotations

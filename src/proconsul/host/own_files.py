@@ -56,7 +56,7 @@ def find_fallback(argv: Sequence[str]) -> ConfigFallback | None:
 
 
 def data_dir_of_setup(folder: Path) -> Path | None:
-    """Returns the directory that has the copy. Raises `ConfigError`."""
+    """Returns the data directory of `setup`, which has the last working copy. Raises `ConfigError`."""
     data_dir = merge(read_paths([str(folder / texts.AGENT_FILE)], "", [])).get("data_dir")
     return Path(data_dir) if data_dir else None
 

@@ -20,6 +20,7 @@ from proconsul.acl.auth.kubernetes import KubernetesValidator
 from proconsul.acl.auth.validators import build_validator
 from proconsul.app import secure_ports
 from proconsul.config.tls import tls_config
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.mesh.ca.vault_config import auth_params, parse_vault
@@ -161,7 +162,7 @@ def _other_peers(findings: Findings, scope: TaskScope) -> Iterator[Attempt]:
     config = findings.config
     tables = findings.store.tables
     for method in AUTH_METHODS.rows(tables).values():
-        if method.type in ("jwt", "kubernetes", "oidc"):  # the others are missing features
+        if method.type in ("jwt", "kubernetes", oidc.TYPE):  # the others are missing features
             yield f"the auth method {method.name}", partial(_probe_method, method, scope)
     if config and (rules := config.auto_config.rules):
         yield "the issuer of auto_config", lambda: JwtValidator(rules.jwt, scope.spawn).probe()

@@ -58,7 +58,7 @@ current_change: ContextVar[PendingChange | None] = ContextVar("current_change", 
 
 
 class ChangeQueue:
-    """Only `until_news` waits."""
+    """Holds the events of each pool in memory. Only `until_news` waits, so a write never does."""
 
     def __init__(self) -> None:
         self._filled = Signal()

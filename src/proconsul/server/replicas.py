@@ -99,13 +99,10 @@ class ReplicaTracker:
 
     def datacenters_without(self, needed: Capability) -> tuple[str, ...]:
         """Returns the datacenters in which a known server lacks a capability."""
-        names = self._router.datacenters()
         return tuple(
-            sorted(
-                name
-                for name in names
-                if not all(row.has(needed) for row in self._router.servers(name))
-            )
+            name
+            for name in sorted(self._router.datacenters())
+            if not all(server.has(needed) for server in self._router.servers(name))
         )
 
     def primary(self) -> ServerSet:

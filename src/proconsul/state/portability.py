@@ -19,6 +19,7 @@ from proconsul.compat.releases import (
     has_unknown_formats,
     proconsul_release,
 )
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.bindings import BIND_TYPES
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
@@ -158,9 +159,9 @@ def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
             modes = (getattr(t.config_entries.get(key), "mutual_tls_mode", "") for key in keys)
             if next(filter(None, modes), "") != "permissive":
                 yield unsupported.PROXY_TLS_MODE, "Proxy.MutualTLSMode"
-        case ACLAuthMethod(type="oidc") if not row.is_global:
+        case ACLAuthMethod(type=oidc.TYPE) if not row.is_global:
             yield unsupported.LOGINS, "oidc with local tokens"
-        case ACLAuthMethod(type=kind) if kind not in ("jwt", "kubernetes", "oidc"):
+        case ACLAuthMethod(type=kind) if kind not in ("jwt", "kubernetes", oidc.TYPE):
             yield unsupported.LOGINS, kind
         case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
             yield unsupported.JWT_SETTINGS, problem

@@ -35,9 +35,9 @@ class JwtValidator:
     """Verifies the JWTs of one issuer. Keep it, because it caches the keys."""
 
     def __init__(self, config: JwtConfig, spawn: Spawn, keys: RemoteKeys | None = None) -> None:
-        """Does no I/O. `keys` are those of `config`, if the caller needs them too.
+        """Does no I/O. Raises `DomainError` for invalid settings.
 
-        Raises `DomainError` for invalid settings.
+        A caller that also needs the issuer's keys passes its own `keys`, so that they are fetched only once.
         """
         config.validate()
         self._config = config
@@ -90,7 +90,7 @@ class JwtValidator:
         return payload
 
     def identity(self, claims: dict[str, Any]) -> LoginIdentity:
-        """Returns what binding rules see of verified claims."""
+        """Maps verified claims to the identity that binding rules are matched against."""
         mapped = map_claims(self._config, claims)
         keys = (self._config.claim_mappings or {}).values()
         return LoginIdentity(mapped, {f"value.{key}": mapped.value.get(key, "") for key in keys})

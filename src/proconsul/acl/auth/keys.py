@@ -75,7 +75,7 @@ class _KeySet(Struct):
 
 
 class OpenIdProvider(Struct):
-    """What discovery says about an issuer. One at which nobody signs in has no endpoints."""
+    """An issuer's discovery document. The endpoints are empty if the issuer offers no sign-in."""
 
     issuer: str
     jwks_uri: str
@@ -162,9 +162,8 @@ class RemoteKeys:
     async def _discover(self) -> str:
         """Returns the URL of the keys. Raises `RemoteApiError`, ValueError."""
         base = self._config.oidc_discovery_url.removesuffix("/")
-        provider = await call_json(
-            f"{base}/.well-known/openid-configuration", OpenIdProvider, self.tls
-        )
+        url = f"{base}/.well-known/openid-configuration"
+        provider = await call_json(url, OpenIdProvider, self.tls)
         if provider.issuer.removesuffix("/") != base:
             raise ValueError(f"the issuer calls itself {provider.issuer[:200]!r}: use that URL")
         split_url(provider.jwks_uri, referrer=base)

@@ -29,7 +29,7 @@ from proconsul.runtime.single_flight import Spawn
 log = logging.getLogger("proconsul.acl")
 
 EXCHANGES_MAX = 16
-"""How many codes may be at the provider concurrently, for each branch and for all full members together."""
+"""The limit on concurrent code exchanges. Each branch has its own, and all full members share one."""
 _OAUTH_ERROR = re.compile(rb'"error"\s*:\s*"([a-z_]{1,40})"')
 
 
@@ -78,7 +78,8 @@ class OidcValidator:
         if self._config.oidc_acr_values:
             query["acr_values"] = " ".join(self._config.oidc_acr_values)
         endpoint = (await self._provider()).authorization_endpoint
-        return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query, quote_via=quote)}"
+        separator = "&" if "?" in endpoint else "?"
+        return endpoint + separator + urlencode(query, quote_via=quote)
 
     async def finish(
         self, origin: SignInOrigin, state: str, code: str, now_s: float
@@ -100,7 +101,7 @@ class OidcValidator:
         return oidc.person_named_by(self._config, claims), self._id_tokens.identity(claims)
 
     def _use_once(self, pending: PendingSignIn, now_s: float) -> None:
-        """A provider must accept a code only once. This is the second defence."""
+        """Refuses a replayed state, in case the provider accepts a code more than once."""
         self._finished = {state: end_s for state, end_s in self._finished.items() if now_s < end_s}
         if pending.state in self._finished:
             raise PermissionDeniedError("this sign-in was finished already: sign in again")
@@ -159,9 +160,8 @@ class OidcValidator:
     async def _user_info(self, provider: OpenIdProvider, tokens: _ProviderTokens) -> dict[str, Any]:
         """A failure stops the sign-in, because a missing group could evade a binding rule that denies."""
         headers = {"Authorization": f"Bearer {tokens.access_token}"}
+        url = provider.userinfo_endpoint
         try:
-            return await call_json(
-                provider.userinfo_endpoint, dict[str, Any], self._keys.tls, headers
-            )
+            return await call_json(url, dict[str, Any], self._keys.tls, headers)
         except RemoteApiError as error:
             raise DomainError(f"error calling the provider: {error}") from None

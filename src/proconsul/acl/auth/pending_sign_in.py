@@ -1,8 +1,11 @@
 """A sign-in between its two requests. Servers store nothing for it, because it travels in OAuth's `state`.
 
-So a flood of requests takes no memory, and a new leader can finish what the old one began. The state is
-signed with the client secret. The nonce and the PKCE verifier (RFC 7636) are derived from both, and from the
-client's own nonce, which never passes through the browser. This module does no I/O.
+So a flood of requests takes no memory, and a new leader can finish what the old one began. The state has the
+form `EXPIRY.SALT.SIGNATURE`. The signature, the ID token's nonce and the PKCE verifier (RFC 7636) are three
+HMACs under the client secret. Each covers the expiry, the salt, the redirect address and the `SignInOrigin`.
+The origin includes the client's own nonce, which is in no URL, so a stolen state and code are useless.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ class PendingSignIn(NamedTuple):
 def begin(
     config: OidcConfig, origin: SignInOrigin, redirect_uri: str, now_s: float
 ) -> PendingSignIn:
-    """Raises `PermissionDeniedError` unless the address is exactly one of those that are allowed."""
+    """Returns a new sign-in. Raises `PermissionDeniedError` unless exactly this address is allowed."""
     if redirect_uri not in (config.allowed_redirect_uris or ()):
         raise PermissionDeniedError(
             f"the redirect address is not among the AllowedRedirectURIs of {origin.auth_method}"
@@ -46,7 +49,10 @@ def begin(
 
 
 def resume(config: OidcConfig, origin: SignInOrigin, state: str, now_s: float) -> PendingSignIn:
-    """Returns what `begin` has returned. Raises `PermissionDeniedError` if it has not, or too long ago."""
+    """Rebuilds a sign-in from its state.
+
+    Raises `PermissionDeniedError` if the state has expired, is forged, or was made for another origin.
+    """
     expiry, _, rest = state.partition(".")
     salt = rest.partition(".")[0]
     if state.isascii() and len(state) < 128 and expiry.isdecimal() and now_s < int(expiry):

@@ -7,15 +7,15 @@ from typing import TypeAlias, TypeVar
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesConfig, KubernetesValidator
 from proconsul.acl.auth.oidc_validator import OidcValidator
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.claims import JwtConfig
-from proconsul.domain.acl.oidc import OidcConfig
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.runtime.single_flight import Spawn
 
 Validator: TypeAlias = JwtValidator | KubernetesValidator | OidcValidator
-Config = TypeVar("Config", JwtConfig, KubernetesConfig, OidcConfig)
+Config = TypeVar("Config", JwtConfig, KubernetesConfig, oidc.OidcConfig)
 
 _UNSUPPORTED = {"aws-iam": '. "aws-iam" is not supported'}
 
@@ -27,8 +27,8 @@ def build_validator(method: ACLAuthMethod, spawn: Spawn) -> Validator:
             return JwtValidator(_decode(method, JwtConfig), spawn)
         case "kubernetes":
             return KubernetesValidator(_decode(method, KubernetesConfig))
-        case "oidc":
-            return OidcValidator(_decode(method, OidcConfig), spawn)
+        case oidc.TYPE:
+            return OidcValidator(_decode(method, oidc.OidcConfig), spawn)
         case other:
             raise DomainError(
                 f"Type should be one of: [jwt kubernetes oidc]{_UNSUPPORTED.get(other, '')}"

@@ -1,7 +1,7 @@
 """Sends a person to her provider, and gets the code with which it sends her back (RFC 8252, section 7.3).
 
 A browser on this machine brings the code to a port on loopback. A browser elsewhere cannot reach that port,
-so she pastes the address at which it has ended. The code is useless without this command's nonce.
+so she copies the URL from its address bar to the terminal. The code is useless without this command's nonce.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def _parameters(url: str) -> dict[str, str]:
 
 
 class Redirects:
-    """Waits for the redirect that ends one sign-in. Those with another state are ignored."""
+    """Waits for the redirect that ends one sign-in. Redirects with another `state` are ignored."""
 
     def __init__(self, auth_url: str) -> None:
         """Raises `CommandError` if the address is not safe to print and to open."""
@@ -90,9 +90,8 @@ def _listening(host: str, port: int, redirects: Redirects) -> Iterator[bool]:
             self.send_response(200 if is_ours else 404)
             self.send_header("Content-Type", "text/plain")
             self.end_headers()
-            self.wfile.write(
-                b"Return to your terminal." if is_ours else b"This sign-in is unknown."
-            )
+            page = b"Return to your terminal." if is_ours else b"This sign-in is unknown."
+            self.wfile.write(page)
 
         @override
         def log_message(self, *_: object, **__: object) -> None:

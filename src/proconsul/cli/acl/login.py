@@ -27,8 +27,10 @@ _CALLBACK_FLAG = "oidc-callback-listen-addr"
 
 
 @command(
-    string_flag("method", "The name of the auth method. The only one of the type oidc needs none"),
-    string_flag("type", "The type of the auth method. Only oidc must be given"),
+    string_flag(
+        "method", "The name of the auth method. For oidc, needed only if there are several"
+    ),
+    string_flag("type", "The type of the auth method. It is needed only for oidc"),
     string_flag("bearer-token-file", "The file with the JWT, or - for standard input"),
     string_flag("token-sink-file", "The file that gets the SecretID. It is optional for oidc"),
     string_flag(_CALLBACK_FLAG, "Where the provider sends the browser back to", "localhost:8550"),
@@ -100,7 +102,7 @@ def _sign_in(parsed: Parsed, client: Client) -> models.ACLToken:
 
 
 def _keep(token: models.ACLToken, sink: str, client: Client) -> None:
-    """Writes the secret to the sink, or without one to where later commands find it."""
+    """Writes the secret to the sink file. Without a sink, it saves the token for later commands."""
     from datetime import datetime
 
     from proconsul.runtime.atomic_file import write

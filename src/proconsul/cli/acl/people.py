@@ -29,7 +29,7 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
 IDENTITY_CHARS_MAX = 100
-"""The name of its policy must fit into 128 characters."""
+"""An identity is a part of its policy's name, which must fit into 128 characters."""
 _IDENTITY_FLAG = strings_flag(
     "identity", "A name under which the role dials, instead of `people`. May be repeated."
 )
@@ -191,10 +191,9 @@ def _name(parsed: Parsed) -> str:
 
 def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
     identities = list(dict.fromkeys(parsed["identity"]))
-    if not all(
-        IDENTITY_NAME.fullmatch(name) and len(name) <= IDENTITY_CHARS_MAX for name in identities
-    ):
-        raise UsageError("-identity needs a name of lowercase letters, digits, - and _")
+    for name in identities:
+        if not IDENTITY_NAME.fullmatch(name) or len(name) > IDENTITY_CHARS_MAX:
+            raise UsageError("-identity needs a name of lowercase letters, digits, - and _")
     return list(map(dialling_role, identities))
 
 

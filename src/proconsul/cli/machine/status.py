@@ -51,8 +51,8 @@ def show(parsed: Parsed) -> int:
     A server also shows the called services that have no healthy instance, in the primary
     those of all sites. With the name of a site, it shows that site's own findings instead.
 
-    Another user than root cannot read the machine's files. With a token, such as that of
-    `people add`, she gets the findings of the named site, or of this machine's site.
+    Only root can read the machine's files. Any other user needs a token, such as that of
+    `people add`, and gets the findings of the named site, or of this machine's site.
     """
     directory = directory_of(parsed)
     if not (directory or os.geteuid() == 0) and (client := connect(parsed)).settings.token:
@@ -88,7 +88,7 @@ def show(parsed: Parsed) -> int:
 
 
 def _own_site(client: Client) -> str:
-    """Asks the catalog, because the agent's own description needs `agent:read`."""
+    """Returns the agent's datacenter. It reads the catalog, because asking the agent needs `agent:read`."""
     with error_prefix("Error querying the site"):
         if nodes := client.catalog.nodes(stale=True):
             return nodes[0].datacenter

@@ -798,7 +798,7 @@ class AclOperations(ApiGroup[ClientT]):
         """Begins a sign-in, and returns the provider's address.
 
         The primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`.
-        Send a random `ClientNonce`, without which a stolen code can be used. `Meta` is refused.
+        Send a random `ClientNonce`, so that a stolen code is useless. `Meta` is refused.
         """
         return ApiCall(
             "POST",

@@ -66,7 +66,7 @@ class OidcConfig(JwtConfig, frozen=True, gc=False):
 
     @property
     def maps_person(self) -> bool:
-        """True if another claim than the default one names the person."""
+        """True if `ClaimMappings` says which claim names the person."""
         return PERSON_KEY in (self.claim_mappings or {}).values()
 
     @property
@@ -133,8 +133,8 @@ def person_named_by(config: OidcConfig, claims: Mapping[str, Any]) -> str:
     """Returns the person's name. Raises `PermissionDeniedError` if the claims prove none.
 
     At many providers, users can type any address into their profile. So a name that looks like an address
-    must be the claim `email`, and `email_verified` must be true. The latter also holds if binding rules
-    can see `email`.
+    must equal the claim `email`, and `email_verified` must be true. If binding rules can see `email`, it
+    must be verified whichever claim names the person.
 
     | Claim that names the person  | `email_verified` | Name              |
     |------------------------------|------------------|-------------------|

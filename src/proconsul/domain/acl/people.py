@@ -1,8 +1,8 @@
 """Says which tokens belong to people.
 
 There is no directory of users. A person exists as long as a global token's description names her, in the same
-way as for machines. Only `acl:write` or a sign-in can choose such a description, because that of a workload's
-login begins with other words. This module does no I/O.
+way as for machines. Only `acl:write` or a sign-in can set such a description. A workload's login cannot,
+because its description always has another prefix. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,6 +22,6 @@ def description_of(name: str) -> str:
 
 
 def person_of(token: ACLToken) -> str:
-    """Returns the name of the person to whom a token belongs, or "" if it is no person's."""
+    """Returns the name of the person to whom a token belongs, or "" for any other token."""
     name = token.description.removeprefix(_PREFIX)
     return name if name != token.description and not token.local and NAME.fullmatch(name) else ""

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from proconsul.domain.base import GoStruct, ReportRecord
 
-# Entries compete for capacity only within their pool. Each branch has another one, for its own calls.
+# Entries compete for capacity only within their pool. Each branch has a pool for its own requests.
 CONFIGURATION = "configuration"
 ACLS = "acls"
 MEMBERSHIP = "membership"
@@ -50,7 +50,7 @@ class ChangeAuthor(GoStruct, frozen=True):
     person: str = ""
     accessor_id: str = ""
     description: str = ""
-    """That of the token. Without a token, it says what is known about the sender."""
+    """The token's description. Without a token, it says what is known about the sender."""
     group: str = ""
     """Authors of one group share their capacity, such as all tokens of a person or of an auth method."""
 
@@ -105,8 +105,8 @@ def merge_pool(first: ChangePool, *others: ChangePool) -> ChangePool:
     """Returns the union of these parts of one pool, within its capacity.
 
     A busy or hostile author must not evict the entries of others. So every author's newest entry is kept
-    first, then everybody's second newest, and so on. More entries never rescue an evicted one, so all servers
-    get the same result, in whichever order they merge.
+    first, then everybody's second newest, and so on. Adding entries never brings an evicted one back, so all
+    servers get the same result, in whichever order they merge.
 
         a pool for 1000 gets               it keeps
         5 of Ada, then 9000 of a script    all 5 of Ada, and the newest 995 of the script
@@ -116,7 +116,8 @@ def merge_pool(first: ChangePool, *others: ChangePool) -> ChangePool:
     unique = {(row.at_ns, row.id): row for part in parts for row in part.changes}
     newest_first = [unique[key] for key in sorted(unique, reverse=True)]
     ranked = sorted(enumerate(_ranks(newest_first)), key=lambda pair: pair[1])
-    evicted = {position for position, _ in ranked[_CAPACITIES.get(first.name, BRANCH_CAPACITY) :]}
+    capacity = _CAPACITIES.get(first.name, BRANCH_CAPACITY)
+    evicted = {position for position, _ in ranked[capacity:]}
     kept = [row for position, row in enumerate(newest_first) if position not in evicted]
     losses = [part.dropped_until_ns for part in parts]
     losses += (newest_first[position].at_ns for position in evicted)

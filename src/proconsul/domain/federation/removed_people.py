@@ -5,8 +5,8 @@ reports them.
 
     subject                                      meaning
     person/NAME/TIME                             her tokens until TIME (Unix ns) and their leaves have ended
-    person/NAME/TIME/service/IDENTITY            that closes the connections of this identity
-    person/NAME/TIME/branch/BRANCH/INCARNATION   that closes the connections from this branch
+    person/NAME/TIME/service/IDENTITY            the removal closes the connections of this identity
+    person/NAME/TIME/branch/BRANCH/INCARNATION   the removal closes the connections from this branch
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class PersonRemoval(NamedTuple):
     at_ns: int
 
     def row(self, *, closes: bool = True) -> Revocation:
+        """Returns the row of the removal itself. `closes` says whether her connections are to be closed."""
         return self._row("", "" if closes else _KEEPS)
 
     def cutoff_of_service(self, identity: str) -> Revocation:
@@ -87,8 +88,10 @@ def latest_removed(record: Membership) -> tuple[RemovedPerson, ...]:
 
 def is_of_removed_person(record: Membership, token: ACLToken) -> bool:
     """Returns True if a token is from before its owner's removal. A restore can bring such a token back."""
-    name = person_of(token)
-    return bool(name) and token.created_ns <= removals_of(record, name).latest_ns != 0
+    if not (name := person_of(token)):
+        return False
+    removed_ns = removals_of(record, name).latest_ns
+    return removed_ns != 0 and token.created_ns <= removed_ns
 
 
 def service_cutoffs(record: Membership, here: str) -> Counter[str]:
@@ -103,7 +106,12 @@ def branch_cutoffs(record: Membership, here: str) -> Counter[tuple[str, int]]:
 
 
 def _cutoffs(record: Membership, here: str) -> Iterator[re.Match[str]]:
-    """A cutoff waits for its removal, or she could connect again. A branch has that in its anchors."""
+    """Yields the cutoffs that are in force in the datacenter `here`.
+
+    A cutoff counts only once the row of its removal has arrived, because until then she could simply connect
+    again. A branch never gets that row. Its cutoffs always count, because it writes them only after it has
+    found the removal in the anchors that it copies from the primary.
+    """
     for found in filter(None, map(_parse, lookup(record.revocations, _is_cutoff, True))):
         removal = PersonRemoval(found["name"], int(found["at_ns"]))
         if removal.row().id in record.revocations or record.roles.is_branch(here):

@@ -65,7 +65,7 @@ def _remedies(rows: Sequence[StatusRow]) -> dict[StatusRow, Remedy]:
 
 
 def _remedy_of(finding: Finding) -> Remedy:
-    """`status` takes no token, so another command has to show what the machine's own may not read."""
+    """If the machine's token may not read a finding, names another command, since `status` takes no token."""
     if finding.remedy == ASK_WITH_GLOBAL_TOKEN and finding.datacenter:
         return look_from_here(finding.datacenter)
     return finding.remedy

@@ -137,7 +137,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     people = (
         (sources.copied.people or ()) if sources.copied else removed_people.latest_removed(record)
     )
-    # She may have had leaves from any datacenter, so every set excludes them.
+    # A removed person may have had leaves from any datacenter, so every set excludes them.
     of_people = [marker for person in people for marker in person.excluded_markers]
     removed = _removed_holders(record, here)
     excluded = removed.union(map(roles.holder, _former_members(record) - {here}))

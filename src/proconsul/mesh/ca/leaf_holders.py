@@ -39,7 +39,7 @@ async def note_holder(
 ) -> None:
     """Notes the machine that has requested a service's leaf, if that is needed. Raises Raft's errors.
 
-    With `lasts_ns_min`, the note outlasts a short leaf, whose expiry then changes no gateway.
+    The note lasts at least `lasts_ns_min`, so that gateways do not change whenever a short leaf expires.
     """
     requester = request.requester
     if not (requester and requester.datacenter == context.datacenter):

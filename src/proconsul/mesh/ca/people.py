@@ -1,7 +1,7 @@
 """Marks and shortens the leaves of people, and closes their connections after a removal (ADR 97).
 
 Each datacenter notes the identities for which it signs. So neither a sign-in nor a leaf sends anything to
-other sites, and the note is still there after she has logged out.
+other sites, and the note is still there after the person has logged out.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.context import ServerContext
 
 LEAF_LIFE_NS = 59 * 60 * 10**9
-"""Leaves are backdated by a minute, so hers are valid for an hour in all."""
+"""Leaves are backdated by a minute, so a person's leaf is valid for an hour in all."""
 
 
 class PersonalLeaves:
@@ -97,7 +97,11 @@ class PersonalLeaves:
             await next_change([watch])
 
     async def _close(self, removal: PersonRemoval, identities: tuple[str, ...]) -> None:
-        """A branch's rows count only inside it. It must not close the connections of others' services."""
+        """Commits a cutoff for each identity.
+
+        The cutoffs of a branch count only inside it, because it must not close the connections of other
+        sites' services. So a branch also asks the primary to close its own connections to other sites.
+        """
         context = self._context
         await context.membership.commit(*map(removal.cutoff_of_service, identities))
         if context.is_branch:

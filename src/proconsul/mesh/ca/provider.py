@@ -261,7 +261,7 @@ class CaProvider(Struct, frozen=True):
         state: ca.CAConsulProviderState,
         ends_ns: int | None = None,
     ) -> str:
-        """Returns a leaf (PEM) that the key in `state` signs, and that expires by `ends_ns` at the latest.
+        """Returns a leaf (PEM) that the key in `state` signs. It expires no later than Unix time `ends_ns`.
 
         Raises `SigningRequestError` and `CaError`.
         """

@@ -84,10 +84,9 @@ class AuthMethods:
             )
         existing = self._rows.by_name(AUTH_METHODS, method.name).value or method
         if existing.type == oidc.TYPE:
-            # Another server would show the client secret to `acl:read`, and as leader sign nobody in.
-            refuse(
-                self._context.raft_servers().refusal(Capability.SIGN_INS, "cannot sign people in")
-            )
+            # An older server would show the client secret to `acl:read`, and as leader sign nobody in.
+            servers = self._context.raft_servers()
+            refuse(servers.refusal(Capability.SIGN_INS, "cannot sign people in"))
             method = oidc.with_defaults(method)
         self._check_token_settings(method)
         if method.type not in ("", existing.type):

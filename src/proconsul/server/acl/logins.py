@@ -57,9 +57,8 @@ class Logins:
         validator = await self._system.validators.get(method)
         identity = await validator.verify(auth.bearer_token, self._context.unix_ns() / 1e9)
         async with self._context.shared_writes.admit():
-            token = replace(
-                await self.granted(method, identity), description=_description(auth.meta)
-            )
+            token = await self.granted(method, identity)
+            token = replace(token, description=_description(auth.meta))
             return await Tokens(self._system).issue(token, method.name)
 
     async def granted(

@@ -1,6 +1,6 @@
 """`People.*`: lists and removes people in the primary (ADR 97).
 
-A person is whoever has a token with her description, or has got a leaf here since her last removal.
+A person is known if a token's description names her, or if she has got a leaf here since her last removal.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from itertools import filterfalse
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.people import NAME, person_of
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.acl.types import ACLToken
@@ -44,7 +45,7 @@ class _People:
         return p.PersonList(tuple(person for person in people if person.last_sign_in))
 
     async def remove(self, request: p.RemovePersonRequest, call: Call) -> p.PersonRemovalReport:
-        """It also removes a name that it does not know, since she may have had leaves in other sites."""
+        """Removes a person, even an unknown one, because other sites may have signed leaves for her."""
         call.authorizer.require("acl:write")
         name = request.name
         if not NAME.fullmatch(name):
@@ -63,7 +64,11 @@ class _People:
         return report
 
     async def cut_off_branch(self, request: p.BranchCutoffRequest, call: Call) -> bool:
-        """Only a removal that closes connections counts, which bounds the rows that a branch can cause."""
+        """Closes the connections from the calling branch, which has signed leaves for a removed person.
+
+        Returns False unless the request names a recorded removal that closes connections. That limits the
+        number of rows that a branch can add to the record.
+        """
         if not call.branch:
             raise PermissionDeniedError("only a branch reports its own connections")
         record = self._context.membership.refresh()
@@ -75,7 +80,10 @@ class _People:
         return True
 
     async def _commit(self, name: str, tokens: Sequence[ACLToken], *, closes: bool) -> None:
-        """The record comes first. It also ends the tokens if the leader fails before their deletion."""
+        """Records the removal, and then deletes her tokens.
+
+        The record alone makes the tokens invalid, so the leader may fail between the two steps.
+        """
         context = self._context
         previous_ns = removals_of(context.membership.refresh(), name).latest_ns
         # An earlier leader's clock may have been ahead of ours.
@@ -93,14 +101,13 @@ class _People:
         return found
 
     def _summarize(self, name: str, stored: Sequence[ACLToken]) -> p.PersonSummary:
-        """Leaves out a sign-in from before her last removal."""
+        """Returns what the primary knows of a person. A sign-in before her last removal does not count."""
         context = self._context
         removed_ns = removals_of(context.membership.refresh(), name).latest_ns
         tokens = [token for token in stored if not context.membership.ledger.is_revoked(token)]
         valid = [token for token in tokens if not token.is_expired(context.unix_ns())]
-        certified = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value or p.CertifiedPerson(
-            name
-        )
+        note = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value
+        certified = note or p.CertifiedPerson(name)
         signed_in_ns = max([certified.signed_in_ns, *(token.created_ns for token in tokens)])
         signed_in = datetime.fromtimestamp(signed_in_ns // 10**9, UTC)
         auth_methods = {*certified.auth_methods, *(token.auth_method for token in tokens)}
@@ -118,7 +125,7 @@ class _People:
         rows = (await run_steps(self._system.rows.all(AUTH_METHODS, lambda _: True))).value
         if person.last_sign_in:
             return tuple(row.name for row in rows if row.name in person.auth_methods)
-        return tuple(row.name for row in rows if row.type == "oidc")
+        return tuple(row.name for row in rows if row.type == oidc.TYPE)
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:

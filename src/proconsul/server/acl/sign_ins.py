@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 
 class SignIns:
+    """Serves `ACL.OIDCAuthURL`, `ACL.OIDCCallback` and `ACL.BranchLogout`."""
+
     def __init__(self, system: AclSystem) -> None:
         self._system = system
         self._context = system.context
@@ -63,10 +65,10 @@ class SignIns:
                 description=people.description_of(name),
                 expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
             )
-            self._as_seen_from(call.branch, token)  # otherwise, nobody would get the stored token
-            return self._as_seen_from(
-                call.branch, await Tokens(self._system).issue(token, method.name)
-            )
+            # If the branch may have no copy, this raises before a useless token is stored.
+            self._as_seen_from(call.branch, token)
+            stored = await Tokens(self._system).issue(token, method.name)
+            return self._as_seen_from(call.branch, stored)
 
     async def logout_for_branch(self, request: r.ACLBranchLogoutRequest, call: Call) -> bool:
         token = self._rows.token_by_accessor(request.accessor_id).value if call.branch else None

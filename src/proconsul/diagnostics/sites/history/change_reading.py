@@ -1,4 +1,4 @@
-"""Selects the entries about changes that one token may read, and words them (ADR 98).
+"""Selects the entries about changes that one token may read, and summarises them (ADR 98).
 
 Permissions are evaluated at the time of reading. An entry that the token may not read is left out entirely.
 """
@@ -75,7 +75,7 @@ def change_entries(
 
 
 def _author(author: c.ChangeAuthor, authorizer: Authorizer) -> str:
-    """A token's description is shown only to those who may read the token."""
+    """Returns a person's name, or else a token's accessor. The token's description needs `acl:read`."""
     if author.person or not author.accessor_id:
         return author.person or author.description or "an unidentified caller"
     is_described = author.description and authorizer.acl_read()

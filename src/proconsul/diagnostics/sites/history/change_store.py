@@ -25,7 +25,7 @@ FORMER_BRANCHES_MAX = 64
 
 
 class ChangeStore:
-    """Without a directory, or with a full disk, the entries are only in memory."""
+    """Keeps the pools of entries. Without a directory, or with a full disk, they are only in memory."""
 
     def __init__(self, data_dir: Path | None) -> None:
         self._data_dir = data_dir
@@ -84,7 +84,7 @@ class ChangeStore:
                 await file.save(pool)
 
     async def forget_former_branches(self, members: Collection[str]) -> None:
-        """Keeps the pools of the `FORMER_BRANCHES_MAX` other branches that have called last."""
+        """Deletes the pools of former branches, except the `FORMER_BRANCHES_MAX` with the newest entries."""
         former = sorted(
             (max((row.at_ns for row in pool.changes), default=0), name)
             for name, pool in self.pools.items()

@@ -69,12 +69,11 @@ class HistoryCopies:
             return h.HistoryCopy(self.now_s(), sites=(self._account(request.account_since_s),))
         store = self._store
         known = request.version if request.epoch == self._epoch else 0
+        known_changes = request.change_version if request.epoch == self._epoch else 0
         changed = sorted((at, name) for name, at in store.versions.items() if at > known)
         batch = changed[:SITES_PER_RESPONSE]
         has_more_sites = len(changed) > len(batch)
-        changes, change_version = store.changes.since(
-            request.change_version if request.epoch == self._epoch else 0
-        )
+        changes, change_version = store.changes.since(known_changes)
         return h.HistoryCopy(
             epoch=self._epoch,
             version=batch[-1][0] if batch else known,
@@ -121,10 +120,9 @@ class HistoryCopies:
         """Makes the other servers copy now. One that misses this copies at its next regular time."""
 
         async def announce(server: Destination) -> None:
+            request = h.HistoryCopyRequest(announces_changes=True)
             with suppress(ProconsulError, TimeoutError):
-                await self._call(
-                    server, h.HistoryCopyRequest(announces_changes=True), COPY_TIMEOUT_S
-                )
+                await self._call(server, request, COPY_TIMEOUT_S)
 
         others = self._others()
         due = sorted(others.keys() - self._refused_until.keys())

@@ -91,8 +91,13 @@ def _of_row(
         name = row.accessor_id
     else:
         name = row.id if kind == c.BINDING_RULE else row.name
-    verb = "created" if before is None else "deleted" if after is None else "changed"
-    lines = [f"? {CONCURRENT}", *lines] if change.is_concurrent else lines
+    verb = "changed"
+    if before is None:
+        verb = "created"
+    elif after is None:
+        verb = "deleted"
+    if change.is_concurrent:
+        lines.insert(0, f"? {CONCURRENT}")
     yield replace(entry, kind=kind, name=name, details=verb, difference=tuple(lines))
 
 
@@ -115,7 +120,10 @@ def _object(change: PendingChange) -> tuple[str, str, str]:
 def redacted(
     entry: c.RecordedChange, secret: str, is_secret: Callable[[str], bool]
 ) -> c.RecordedChange:
-    """Returns the entry as it is stored. `secret` is the request's token. `is_secret` knows the others."""
+    """Returns the entry as it is stored: with an ID, without secrets, and with a limited difference.
+
+    `secret` is the token of the request, and `is_secret` recognises the secrets of other tokens.
+    """
     redactor = Redactor(secret, is_secret, LINES_MAX)
 
     def clean(text: str) -> str:

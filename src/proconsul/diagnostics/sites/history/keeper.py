@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 LOOK_S = 5.0
 COPY_S = 30.0
 BATCH_S = 2.0
-"""Changes are collected for so long, and then saved and announced together."""
+"""Changes are collected for this long, and then saved and announced together."""
 ACCOUNT_ATTEMPTS_MAX = 5
 CONTACTS_MAX = 16
 """How many silent neighbours a site records."""

@@ -1,6 +1,6 @@
 """Decides which RPCs enter the history, and notes their authors and the rows that they change (ADR 98).
 
-It surrounds their handlers, so only the server that makes a change records it. The handlers of all other
+It wraps their handlers, so only the server that makes a change records it. The handlers of all other
 methods stay as they are.
 """
 
@@ -68,7 +68,7 @@ MACHINE_REFUSAL_PAUSE_S = 600.0
 
 
 class ChangeObserver:
-    """Fills `context.changes`."""
+    """Wraps the handlers of the recorded methods, and queues their calls in `context.changes`."""
 
     def __init__(self, context: ServerContext, tokens: TokenResolver) -> None:
         self._context = context
@@ -96,7 +96,7 @@ class ChangeObserver:
         return endpoint
 
     def _token(self, request: Any) -> ACLToken | None:
-        """Call it before the write, which may delete the token."""
+        """Returns the request's token. Call it before the write, which may delete that token."""
         if not (self._tokens.settings.enabled and hasattr(request, "token")):
             return None
         return self._tokens.peek(request.token or ANONYMOUS_SECRET)[1]
@@ -171,10 +171,7 @@ class ChangeObserver:
         now = self._clock()
         if not (person or change.sender) or self._paused_until.get(key, now) > now:
             return False
-        self._paused_until = {
-            row: until for row, until in self._paused_until.items() if until > now
-        }
-        self._paused_until[key] = now + (
-            PERSON_REFUSAL_PAUSE_S if person else MACHINE_REFUSAL_PAUSE_S
-        )
+        pause_s = PERSON_REFUSAL_PAUSE_S if person else MACHINE_REFUSAL_PAUSE_S
+        self._paused_until = {row: end for row, end in self._paused_until.items() if end > now}
+        self._paused_until[key] = now + pause_s
         return True

@@ -53,8 +53,9 @@ async def read_history(
         raise NoPathToDatacenterError
     now_s = keeper.copies.now_s()
     period = _requested_period(parts, store.settled.values(), request, now_s)
+    requested = [request.site] if request.site else sorted(names)
     sites = []
-    for name in () if request.kind else [request.site] if request.site else sorted(names):
+    for name in () if request.kind else requested:
         history = without_joining(store.read(name))
         of_site = await _site_authorizer(parts, request.token, authorizer, history)
         episodes = [*_joined(history), *_promotions(parts, name)]
@@ -68,9 +69,8 @@ async def read_history(
     report = h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))
     if request.site not in ("", context.datacenter):
         return report
-    return await compute(
-        _with_changes, report, [*store.changes.pools.values()], request, authorizer, now_s
-    )
+    pools = list(store.changes.pools.values())
+    return await compute(_with_changes, report, pools, request, authorizer, now_s)
 
 
 def _with_changes(

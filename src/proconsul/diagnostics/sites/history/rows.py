@@ -53,20 +53,19 @@ async def keys_of_request(store: Store, request: Any) -> list[RowKey]:
     """Returns the rows that a request names. An intention is a part of its destination's entry."""
     match request:
         case ConfigEntryRequest(entry=entry):
-            with suppress(
-                ProconsulError
-            ):  # Some kinds have a fixed name, which a request may omit.
+            # Some kinds have a fixed name, which a request may omit.
+            with suppress(ProconsulError):
                 entry = to_delete(entry.KIND, entry.name, 0).normalize()
             return [(entry.KIND, go_lower(entry.name))]
         case EntryTransaction(changes=changes):
             return [change.key for change in changes if change.op != KEEP]
         case IntentionRequest(intention=Intention() as intention):
             names = [intention.destination_name]
-            with suppress(ProconsulError):  # The ID is malformed.
-                if intention.id and (
-                    old := (await run_steps(store.intentions.find(intention.id))).value
-                ):
-                    names.append(old.destination_name)
+            if intention.id:
+                with suppress(ProconsulError):  # The ID is malformed.
+                    stored = await run_steps(store.intentions.find(intention.id))
+                    if stored.value:
+                        names.append(stored.value.destination_name)
             return [(SERVICE_INTENTIONS, go_lower(name)) for name in names if name]
         case _:
             return _acl_keys(request)

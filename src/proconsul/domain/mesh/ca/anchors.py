@@ -150,7 +150,7 @@ class RemovedPerson(GoStruct, frozen=True):
         return [self._marker(since_ns) for since_ns in (0, *self.times_ns)[:-1]]
 
     def _marker(self, since_ns: int) -> str:
-        return f"{_tag(f'{self.tag}/{since_ns}')}@people.invalid"
+        return _tag(f"{self.tag}/{since_ns}") + "@people.invalid"
 
 
 class MeshAnchors(QueryMeta, frozen=True):

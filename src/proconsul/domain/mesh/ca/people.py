@@ -17,7 +17,7 @@ class CertifiedPerson(Struct, frozen=True):
     """The folded names, or only `*` if there are too many."""
     auth_methods: tuple[str, ...] = ()
     signed_in_ns: int = 0
-    """The creation of the newest token that has got a leaf."""
+    """When the newest token that has got a leaf was created."""
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
 
@@ -34,7 +34,7 @@ class PersonSummary(GoStruct, frozen=True):
     active: int = 0
     """The number of her valid tokens."""
     last_sign_in: str = ""
-    """The creation of her newest known token, in RFC 3339."""
+    """When her newest known token was created, in RFC 3339."""
     auth_methods: tuple[str, ...] = ()
     identities: tuple[str, ...] = ()
     """The names for which the primary has signed her leaves. Other datacenters may know more."""
@@ -59,7 +59,7 @@ class PersonRemovalReport(GoStruct, frozen=True):
     """What a removal has done, or would do."""
 
     person: PersonSummary = PersonSummary()
-    """As she was before. She has no `last_sign_in` if the primary knew nothing of her."""
+    """The person before the removal. She has no `last_sign_in` if the primary knew nothing of her."""
     providers: tuple[str, ...] = ()
     """The auth methods with which she may be able to sign in again."""
     outdated: tuple[str, ...] = ()

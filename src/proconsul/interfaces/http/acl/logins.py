@@ -62,15 +62,21 @@ async def oidc_callback(api: HttpApi, req: ApiRequest) -> Response:
     here = api.config.identity.datacenter
     request = r.ACLOIDCCallbackRequest(datacenter=here, auth=auth)
     stored = await api.agent.rpc(methods.ACL_OIDC_CALLBACK, request)
-    # The caller uses the token at once, and agents remember for a while that a token was unknown.
-    read = r.ACLTokenGetRequest(
-        datacenter=here, token_id=stored.secret_id, token_id_type=t.ID_SECRET
-    )
+    await _await_replication(api, stored.secret_id)
+    return api.json(req, json_view(stored))
+
+
+async def _await_replication(api: HttpApi, secret: str) -> None:
+    """Waits up to `ARRIVAL_S` until this datacenter has a new token.
+
+    The caller uses the token immediately, and agents remember for a while that a token was unknown.
+    """
+    here = api.config.identity.datacenter
+    read = r.ACLTokenGetRequest(datacenter=here, token_id=secret, token_id_type=t.ID_SECRET)
     with suppress(TimeoutError, ProconsulError):
         async with asyncio.timeout(ARRIVAL_S):
             while not (await api.agent.rpc(methods.ACL_TOKEN_READ, read)).token:  # noqa: ASYNC110 - remote
                 await asyncio.sleep(0.1)
-    return api.json(req, json_view(stored))
 
 
 async def logout(api: HttpApi, req: ApiRequest) -> Response:

@@ -52,7 +52,7 @@ OPERATIONS = (
         description=(
             "Begins a [sign-in](../how-to/sign-in.md), and returns the provider's address. The "
             "primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`. "
-            "Send a random `ClientNonce`, without which a stolen code can be used. `Meta` is refused."
+            "Send a random `ClientNonce`, so that a stolen code is useless. `Meta` is refused."
         ),
         needs=[],
         traits=Trait.NEEDS_ACLS,
