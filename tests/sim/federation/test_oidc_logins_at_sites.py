@@ -87,6 +87,17 @@ def test_a_branch_gets_only_its_own_copy_of_the_token(
     assert [row["SecretID"] for row in hub.get("/v1/acl/tokens?authmethod=staff")] == [colleague]
 
 
+@starts_from(client_in_branch)
+def test_a_removed_person_whom_the_provider_accepts_signs_in_at_a_branch_again(
+    federation: Federation, provider: Provider
+) -> None:
+    hub = federation["s1"]
+    till = federation["c1"]
+    configure(hub, provider)
+    assert "CAN SIGN IN AGAIN" in hub.run("people remove ada@example.com")
+    assert till.get(SELF, finish(till, begin(till, provider))["SecretID"])
+
+
 @starts_from(client_in_secondary)
 def test_a_token_from_a_secondary_works_there_immediately(
     federation: Federation, provider: Provider

@@ -15,6 +15,7 @@ from proconsul.domain.acl import oidc, people
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.branch_secrets import derive_secret
+from proconsul.domain.base import raw_time
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
@@ -58,6 +59,7 @@ class SignIns:
             secret = str(uuid.uuid4())
             token = replace(
                 await self._logins.granted(method, identity),
+                raw_create_time=raw_time(self._context.unix_ns()),  # it follows her last removal
                 accessor_id=_accessor_id(secret, call.branch),
                 secret_id=secret,
                 description=people.description_of(name),
