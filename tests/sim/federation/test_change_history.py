@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.acl.people import description_of
+from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID
 from tests.sim.federation.layouts import (
     client_in_secondary,
     only_primary,
@@ -125,6 +126,18 @@ def test_a_reader_sees_only_the_changes_of_objects_that_it_may_read(federation: 
 
 
 @starts_from(only_primary)
+def test_a_stranger_reads_no_changes_even_of_objects_that_are_public(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    write(s1, "/v1/config", intentions("db", "allow"), person(s1, "ada"))
+    s1.put("/v1/acl/policy", {"Name": "dns", "Rules": 'service_prefix "" { policy = "read" }'})
+    s1.put(f"/v1/acl/token/{TOKEN_ANONYMOUS_ID}", {"Policies": [{"Name": "dns"}]})
+    for secret in "", "anonymous":
+        assert s1.http("GET", f"{HISTORY}?kind=service-intentions", token=secret).status == 403
+
+
+@starts_from(only_primary)
 def test_certificates_calls_and_refusals_are_recorded_only_for_people(
     federation: Federation,
 ) -> None:
@@ -148,6 +161,13 @@ def test_certificates_calls_and_refusals_are_recorded_only_for_people(
     assert refusal["Summary"].startswith(
         "was refused ConfigEntry.Apply: op=upsert kind=service-intentions"
     )
+
+
+@starts_from(client_in_secondary)
+def test_a_local_token_is_a_stranger_to_the_history_of_the_primary(federation: Federation) -> None:
+    t1 = federation["t1"]
+    local = t1.put("/v1/acl/token", {"Local": True})["SecretID"]
+    assert t1.http("GET", f"{HISTORY}?kind=service-intentions", token=local).status == 403
 
 
 @starts_from(three_servers)

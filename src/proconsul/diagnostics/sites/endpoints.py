@@ -23,6 +23,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
 from proconsul.server.subsystem import Subsystem
+from proconsul.util.defaults import ANONYMOUS_SECRET
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.sites.collector import SiteCollector
@@ -59,9 +60,10 @@ def site_findings(parts: SiteParts) -> Subsystem:
 
     async def history(request: HistoryRequest, call: Call) -> HistoryReport:
         identity = parts.context.config.identity
-        if not request.kind:
+        # The anonymous token often reads all services, which must not show their authors to strangers.
+        if not request.kind or request.token in ("", ANONYMOUS_SECRET):
             call.authorizer.require("operator:read")
-        elif not identity.is_primary:
+        if request.kind and not identity.is_primary:
             method = methods.FEDERATION_FINDING_HISTORY
             return await parts.context.call_datacenter(method, identity.primary_datacenter, request)
         source = await keeper()

@@ -223,7 +223,7 @@ OPERATIONS = (
         needs=["operator:read"],
         acl_note=(
             "It names only the services, peers and changed objects that the token may read. With "
-            "`kind`, only those permissions are needed."
+            "`kind`, only those permissions are needed, except by the anonymous token."
         ),
         parameters=[
             QueryParameter("site", str, "The only datacenter whose history is needed"),
