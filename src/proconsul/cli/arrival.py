@@ -28,6 +28,7 @@ POLICIES = "acl-policies"
 ROLES = "acl-roles"
 TOKENS = "acl-tokens"
 MEMBERSHIP = "membership"
+REMOVED_PEOPLE = "removed-people"
 
 NOT_ARRIVED = 2
 """The exit status if the change was made, but not all datacenters are known to have it."""

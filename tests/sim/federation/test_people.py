@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from proconsul.acl.remote_rows import AclRemoteError
+from proconsul.acl.resolver import TokenResolver
 from proconsul.cluster.server_meta import parse_server
 from proconsul.domain.mesh.ca.types import CASignRequest, IssuedCert
+from proconsul.federation.sync.replica import UnitReplica
+from proconsul.mesh.ca.branch import BranchCa
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
 from proconsul.pki.anchors import markers_in
@@ -158,6 +163,30 @@ def test_the_role_that_dials_gives_no_leaf_to_a_token_that_names_nobody(
         assert s1.http("GET", f"{LEAF}/people", token=secret).status == 403
 
 
+@starts_from(one_server)
+def test_an_update_cannot_hide_her_token_from_her_removal(federation: Federation) -> None:
+    s1 = federation["s1"]
+    accessor = s1.get("/v1/acl/token/self", add(s1, "ada"))["AccessorID"]
+    path = f"/v1/acl/token/{accessor}"
+    promoted = {"Policies": [{"Name": "global-management"}]}
+    for description in "", "person ada (on call)", "person bob":
+        assert b"must stay" in s1.http("PUT", path, promoted | {"Description": description}).body
+    s1.run(f"acl token update -id {accessor} -policy-name global-management")
+
+
+@starts_from(one_server)
+def test_an_administrator_gets_no_unmarked_leaf_if_her_token_cannot_be_looked_up(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    secret = add(s1, "-role admin ada")
+    with (
+        mock.patch.object(TokenResolver, "peek", return_value=(False, None)),
+        mock.patch.object(TokenResolver, "roles_of", side_effect=AclRemoteError("no route")),
+    ):
+        assert not s1.http("GET", f"{LEAF}/web", token=secret)
+
+
 @starts_from(server_and_client)
 def test_a_modified_client_gets_no_other_identity_and_changes_nothing(
     federation: Federation,
@@ -191,26 +220,37 @@ def test_a_modified_client_gets_no_other_identity_and_changes_nothing(
         assert "denied" in c1.try_run(command, token=secret).output, command
 
 
-@starts_from(hub_and_branch)
-def test_a_sign_in_with_its_certificate_costs_an_idle_site_as_much_as_one_token(
-    federation: Federation,
+def hub_and_three_sites(federation: Federation) -> None:
+    hub_and_branch(federation)
+    federation.add_branch("dc3", u1="server,gateway")
+    federation.add_datacenter("dc4", v1="server,gateway")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("signer", ["s1", "t1"])
+@starts_from(hub_and_three_sites)
+def test_a_sign_in_with_its_certificate_costs_idle_sites_as_much_as_one_token(
+    federation: Federation, signer: str
 ) -> None:
-    s1, t1 = federation.machines.values()
+    s1 = federation["s1"]
     s1.run("people roles")
+    idle = [row for row in federation.machines.values() if row not in (s1, federation[signer])]
+    stores = [machine.agent.core.server.context.store for machine in idle]
 
     def changed_by(action: Callable[[], object]) -> set[str]:
-        """Returns the tables that change in the idle site, except for the periodic one."""
-        store = t1.agent.core.server.context.store
+        """Returns the tables that change in the idle sites, except for the periodic one."""
         federation.sleep(ENDED_S)
-        before = dict(store.tables.index)
+        before = [set(store.tables.index.items()) for store in stores]
         action()
         federation.sleep(ENDED_S)
-        changed = {name for name, _ in store.tables.index.items() - before.items()}
-        return changed - {"coordinates"}
+        news = (store.tables.index.items() - old for store, old in zip(stores, before, strict=True))
+        return {name for rows in news for name, _ in rows} - {"coordinates"}
 
+    federation.sleep(30)
     of_token = changed_by(lambda: s1.run("acl token create -role-name people-dial"))
     record = s1.agent.core.server.context.membership.current
-    assert changed_by(lambda: leaf_of(s1, add(s1, "-role dial ada"))) == of_token == {"acl-tokens"}
+    of_person = changed_by(lambda: leaf_of(federation[signer], add(s1, "-role dial ada")))
+    assert of_person == of_token == {"acl-tokens"}
     assert s1.agent.core.server.context.membership.current == record
 
 
@@ -230,6 +270,24 @@ def test_what_a_branch_signs_while_it_is_cut_off_ends_when_it_returns(
     federation.heal()
     federation.until(lambda: not held, 60)
     assert not HeldCall(saved, till, datacenter_hint("dc2"))
+
+
+@pytest.mark.parametrize("copier", [BranchCa, UnitReplica])
+@starts_from(hub_and_branch)
+def test_a_removal_has_not_arrived_in_a_branch_that_lacks_the_anchors_or_has_her_token(
+    federation: Federation, copier: Any
+) -> None:
+    s1 = federation["s1"]
+    add(s1, "-role dial ada")
+    commit = copier.commit
+
+    async def slowly(*arguments: Any) -> None:
+        await asyncio.sleep(10)
+        await commit(*arguments)
+
+    with mock.patch.object(copier, "commit", slowly):
+        assert "Not yet: dc2" in s1.run("people remove ada")
+        assert "Arrived in 2 of 2 sites" in s1.run("people remove -wait 30s ada")
 
 
 @starts_from(one_server)

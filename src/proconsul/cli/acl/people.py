@@ -144,7 +144,7 @@ def remove(parsed: Parsed) -> int:
     lines = _outcome(decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"])
     text = "\n".join(map(printable, lines))
     return arrival.conclude(
-        parsed, client, None if parsed["dry-run"] else arrival.MEMBERSHIP, document, text
+        parsed, client, None if parsed["dry-run"] else arrival.REMOVED_PEOPLE, document, text
     )
 
 

@@ -264,7 +264,7 @@ class FederationOperations(ApiGroup[ClientT]):
 
         Args:
             kind: One of `config-entries`, `intentions`, `acl-policies`, `acl-roles`, `acl-tokens`,
-                `membership`
+                `membership`, `removed-people`
             wait: The longest wait, such as `30s`. The default is none
             all: Also waits for datacenters that are known to be away
         """

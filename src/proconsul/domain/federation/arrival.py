@@ -7,9 +7,10 @@ from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.options import QueryOptions
 
 MEMBERSHIP = "membership"
+REMOVED_PEOPLE = "removed-people"
 ROW_KINDS = RowKind.ENTRIES, RowKind.INTENTIONS, RowKind.POLICIES, RowKind.ROLES, RowKind.TOKENS
-KINDS = (*ROW_KINDS, MEMBERSHIP)
-"""What a request may ask about: a kind of replicated rows, or the membership record."""
+KINDS = (*ROW_KINDS, MEMBERSHIP, REMOVED_PEOPLE)
+"""What a request may ask about: a kind of replicated rows, the membership record, or people's removals."""
 
 
 class ArrivalRequest(QueryOptions, frozen=True):

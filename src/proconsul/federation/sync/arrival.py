@@ -18,22 +18,29 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.arrival import (
     MEMBERSHIP,
+    REMOVED_PEOPLE,
     ROW_KINDS,
     ArrivalReport,
     ArrivalRequest,
     PendingSite,
 )
+from proconsul.domain.federation.removed_people import latest_removed
 from proconsul.domain.federation.sync import RowKind
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.issuer import to_issuer
 from proconsul.federation.sync.publisher import ChangePublisher, SiteProgress
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
 
 RECHECK_S = 1.0
 """How often a waiting request checks for datacenters that have gone silent, since no event reports that."""
+ANCHORS_S = 1.5
+"""How long a branch may take to show its anchors. With the record's exchange, a command allows 5 s."""
 
 SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
 """Sends the membership record within a time limit in seconds."""
@@ -64,26 +71,63 @@ class _Arrivals:
         """
         wait_s = request.max_query_time_ns / 1e9 if request.min_query_index else 0.0
         wait_s = min(wait_s, self._context.blocking_limits.max_s)
-        if request.kind == MEMBERSHIP:
+        if request.kind in (MEMBERSHIP, REMOVED_PEOPLE):
             call.authorizer.require("acl:write")  # It connects to every datacenter.
             await self._context.consistent_read()
             report = await self._spread_record(wait_s)
+            if request.kind == REMOVED_PEOPLE:
+                report = await self._with_branches(report)
         else:
-            report = await self._follow(self._kind(request), wait_s, awaits_all=request.awaits_all)
+            report = await self._follow(
+                self._kind(request.kind), wait_s, awaits_all=request.awaits_all
+            )
         if call.authorizer.operator_read():
             return report
         hidden = (replace(site, datacenter="", reason="") for site in report.pending)
         return replace(report, pending=tuple(hidden))
 
-    def _kind(self, request: ArrivalRequest) -> RowKind:
+    async def _with_branches(self, of_record: ArrivalReport) -> ArrivalReport:
+        """Adds the branches that do not enforce all removals of people yet. It does not wait for them.
+
+        A branch's part of the record names no people. It copies the anchors and the tokens instead (ADR 97).
+        """
+        mark = await self._publisher.mark(self._kind(RowKind.TOKENS))
+        record = self._context.membership.refresh()
+        markers = {marker for row in latest_removed(record) for marker in row.excluded_markers}
+
+        async def check(name: str) -> PendingSite | None:
+            progress = await self._publisher.progress(name, mark)
+            if progress is not SiteProgress.ARRIVED:
+                return self._describe(name, progress, mark.kind)
+            return await self._without_exclusions(name, markers)
+
+        others = self._sites.others()
+        names = others.intersection(record.roles.branches)
+        names -= {site.datacenter for site in of_record.pending}
+        lacking = await run_concurrently("removed-people", map(check, sorted(names)))
+        return self._sites.report(len(others), [*of_record.pending, *filter(None, lacking)])
+
+    async def _without_exclusions(self, branch: str, markers: set[str]) -> PendingSite | None:
+        """Describes a branch unless it says that its anchors exclude these markers."""
+        request = DCSpecificRequest(datacenter=branch)
+        try:
+            async with asyncio.timeout(ANCHORS_S):
+                anchors = await self._context.call_datacenter(
+                    methods.CONNECT_CA_ANCHORS, branch, request
+                )
+        except (ProconsulError, TimeoutError):
+            return PendingSite(branch, "has not shown its trust anchors", unknown=True)
+        return None if markers.issubset(anchors.local_markers) else PendingSite(branch)
+
+    def _kind(self, kind: str) -> RowKind:
         context = self._context
         if context.is_branch:
             raise PermissionDeniedError(
                 f"{context.datacenter} is a branch, and does not learn what other datacenters have"
             )
-        if request.kind not in ROW_KINDS:
-            raise DomainError(f"unknown kind {request.kind[:64]!r}")
-        return RowKind(request.kind)
+        if kind not in ROW_KINDS:
+            raise DomainError(f"unknown kind {kind[:64]!r}")
+        return RowKind(kind)
 
     async def _follow(self, kind: RowKind, wait_s: float, *, awaits_all: bool) -> ArrivalReport:
         clock = asyncio.get_running_loop().time

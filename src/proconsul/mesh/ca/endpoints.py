@@ -118,9 +118,7 @@ class ConnectCa:
         authorizer = call.authorizer
         # This precedes the work of reading the request.
         require(authorizer.writes_anything() or authorizer.dial_any())
-        personal = (
-            None if authorizer.is_unrestricted() else await self.people.token_of(request.token)
-        )
+        personal = await self.people.token_of(request.token, authorizer)
         identity = await self._signer.identify(request.csr)
         name = ""
         if isinstance(identity, SpiffeServiceId):

@@ -6,14 +6,13 @@ other sites, and the note is still there after she has logged out.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.acl.remote_rows import AclRemoteError
 from proconsul.acl.resolver import TokenResolver
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
@@ -40,17 +39,19 @@ class PersonalLeaves:
         self._resolver = resolver
         self._anchors = anchors
 
-    async def token_of(self, secret: str) -> ACLToken | None:
-        """Returns the token if it is a person's.
+    async def token_of(self, secret: str, authorizer: Authorizer) -> ACLToken | None:
+        """Returns the token if it is a person's. `authorizer` is the result of resolving it.
 
-        Raises `AclNotFoundError` if it was deleted since it was resolved, because it may have been hers.
+        Raises `AclNotFoundError` or `AclRemoteError` if it cannot be found any more, because it may be hers.
+        The down policy is exempt, since it also admits a secret that belongs to no token.
         """
-        if not (secret and self._resolver.enabled):
+        if authorizer.is_unrestricted() or not (secret and self._resolver.enabled):
             return None
         is_known, token = self._resolver.peek(secret)
         if not is_known:
-            with suppress(AclRemoteError):  # The down policy has admitted it.
-                token, _ = await self._resolver.roles_of(secret)
+            if self._resolver.is_down_policy(authorizer):
+                return None
+            token, _ = await self._resolver.roles_of(secret)
         elif token is None:
             raise AclNotFoundError
         return token if token and person_of(token) else None

@@ -13,6 +13,7 @@ from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
+from proconsul.domain.acl.people import person_of
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.enrolment.token_owners import confined_to
@@ -322,6 +323,11 @@ class Tokens:
             raise RequestError(
                 f'The description of {accessor} must begin with "{owner.description}",'
                 " because that limits the token to its machine"
+            )
+        if person_of(existing) not in ("", person_of(token)):
+            raise RequestError(
+                f'The description of {accessor} must stay "{existing.description}",'
+                " because `proconsul people remove` finds the token by it. Create another token"
             )
         if token.auth_method not in ("", existing.auth_method):
             raise RequestError(f"Cannot change AuthMethod of {accessor}")

@@ -213,8 +213,8 @@ OPERATIONS = (
         ),
         needs=[],
         acl_note=(
-            "The names and reasons in `Pending` need `operator:read`. The kind `membership` needs "
-            "`acl:write`, and is the only one that a branch serves."
+            "The names and reasons in `Pending` need `operator:read`. The kinds `membership` and "
+            "`removed-people` need `acl:write`. A branch serves only `membership`."
         ),
         parameters=[
             QueryParameter("kind", str, f"One of `{'`, `'.join(KINDS)}`", is_required=True),
