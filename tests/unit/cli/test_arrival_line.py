@@ -54,4 +54,4 @@ def test_nothing_is_claimed_after_a_promotion_that_may_have_lost_the_write(
 
 def test_the_commands_name_the_kinds_as_the_api_does() -> None:
     named = arrival.ENTRIES, arrival.INTENTIONS, arrival.POLICIES, arrival.ROLES, arrival.TOKENS
-    assert {*named, arrival.MEMBERSHIP} == set(KINDS)
+    assert {*named, arrival.MEMBERSHIP, arrival.REMOVED_PEOPLE} == set(KINDS)
