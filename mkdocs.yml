@@ -61,6 +61,7 @@ nav:
       - Install for production: tutorials/install.md
       - Connect services: tutorials/mesh.md
       - Run shops from one desk: tutorials/shops.md
+      - Work as a team: tutorials/team.md
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md

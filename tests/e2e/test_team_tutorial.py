@@ -1,4 +1,4 @@
-"""tutorials/team.md, typed by ordinary users of a client, with Vault, OpenSSH, PostgreSQL and a shop behind NAT.
+"""tutorials/team.md, typed by ordinary users of a client, with Vault, SSH, PostgreSQL and a shop behind NAT.
 
 The machines share this host's files, but have their own accounts and home directories.
 """
@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 import pytest
 
 from proconsul.dev import netns
-from tests.e2e.bare_machines import SLOW_S, steps_of
+from tests.e2e.bare_machines import ROOT, SLOW_S, steps_of
 from tests.e2e.nat_sites import BOTH, NatSite, behind, start_router
 from tests.e2e.setup_federation import Node
 from tests.e2e.test_dial_from_a_client import _add, _join
@@ -30,7 +30,8 @@ from tests.support.vault_support import NAME, Vault
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
 
-STEPS = steps_of("tutorials/team.md")
+PAGE = "tutorials/team.md"
+STEPS = steps_of(PAGE)
 CALLBACK = "http://localhost:8550/oidc/callback"
 REMOVAL_S = 30
 _ACCOUNTS = """
@@ -161,6 +162,7 @@ def test_a_colleague_signs_in_works_and_is_removed(team: Team) -> None:
     _change_the_policy(team)
     _remove(team)
     _read_the_history(team)
+    _make_mistakes(team)
     assert not team.untyped
 
 
@@ -173,12 +175,12 @@ def _admit(team: Team) -> None:
 
 def _work(team: Team) -> None:
     desk = team.desk
-    print(desk.until(team.command("ada", team.step("status")), "shop2"))
+    print(desk.until(team.command("ada", team.step("status")), "Seen from s1.*shop2 reports no"))
     for user in "ada", "bob":
         team.types(user, "ssh_config")
         desk.until(f"echo whoami | {team.command(user, team.step('ssh'))}", user)
     team.open_terminal("ada", "ssh")
-    desk.run("echo 'echo I am $USER' > ssh.in")
+    desk.run("echo 'echo I am $USER' 1<> ssh.in")
     desk.until("cat ssh.log", "I am ada")
     team.open_terminal("ada", "forward")
     desk.until(team.command("ada", team.step("query")), "current_user.* ada")
@@ -205,5 +207,28 @@ def _remove(team: Team) -> None:
 
 
 def _read_the_history(team: Team) -> None:
-    history = team.desk.until(team.command("grace", team.step("history")), "removed")
-    print(history)
+    (lines,) = re.findall(r"(?s)```text\n(.*?)```", (ROOT / "docs" / PAGE).read_text())
+    in_order = ".*".join(re.escape(line.strip()) for line in lines.splitlines())
+    team.desk.until(team.command("grace", team.step("history")), in_order)
+    seen_by_bob = team.types("bob", "history")
+    assert "grace changed the service-intentions db" in seen_by_bob
+    assert 'they need acl = "read"' in seen_by_bob
+    assert "ada@" not in seen_by_bob
+
+
+def _make_mistakes(team: Team) -> None:
+    """Nobody has disabled Ada at the provider, and Grace misspells her name."""
+
+    def run(user: str, arguments: str) -> str:
+        return team.desk.run(team.command(user, f"proconsul {arguments}"))
+
+    assert "do not know your token" in run("ada", "logout")
+    for _ in range(2):
+        assert "Signed in" in team.sign_in()
+    assert "KEEP THEIR ACCESS: ada@example.com" in run("grace", "people remove ada")
+    assert "ada" in team.desk.run(f"echo whoami | {team.command('ada', team.step('ssh'))}")
+    run("ada", "logout")
+    assert re.search(r"ada@example.com +- +0 ", run("grace", "people list"))
+    assert "login -type=oidc" in team.is_refused("ada", "ssh")
+    assert "She CAN SIGN IN AGAIN" in team.types("grace", "remove")
+    assert "If she has an account" in run("grace", "people remove -dry-run bob")

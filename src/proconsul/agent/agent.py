@@ -189,6 +189,7 @@ class Agent:
         self.certificates = CertificateWatch(
             self.metrics, settings=self.settings.telemetry.certificate
         )
+        core.share_status(self.federation_status)
         self.certificates.uses += core.certificates()
         self.self_checker = SelfChecker(
             identity=identity,
@@ -376,9 +377,11 @@ class Agent:
 
     async def _diagnose_outage(self, token: str) -> str:
         """Returns " (CAUSE)" if the primary fails. Raises `PermissionDeniedError` for an awaited server."""
+        if not self.settings.server:  # Its servers could not check the token either.
+            return ""
         try:
             rows = (await self.core.federation_status(token, NOBODY)).routes.values()
-        except ProconsulError:  # only servers make the report
+        except ProconsulError:
             return ""
         if awaited := next((row.awaited for row in rows if row.local), None):
             raise PermissionDeniedError(
@@ -387,10 +390,12 @@ class Agent:
         return "".join(f" ({row.failure.cause})" for row in rows if row.primary and row.failure)
 
     async def federation_status(self, token: str) -> FederationStatus:
-        """Returns the state of the federation. Raises `DefinitionError` on clients."""
+        """Returns the state of the federation. On a client, it is the report of one of its servers."""
         await self.require_verifiable(token)
         authorizer = await self.access.require_federation_read(token)
         report = await self.core.federation_status(token, authorizer)
+        if not self.settings.server:
+            return report
         await self.certificates.look()  # One may have just been renewed.
         return report.with_certificates(self.certificates.report())
 

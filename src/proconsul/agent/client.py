@@ -6,11 +6,13 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from operator import eq
 from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
@@ -30,11 +32,12 @@ from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import encode
+from proconsul.domain.base import encode, prepared
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.operator.types import SnapshotRequest, SnapshotResponse
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.core.serf.clusters import CLIENT_TAG
 from proconsul.gossip.pool import GossipPool, PoolEvent
@@ -55,6 +58,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
@@ -421,11 +425,22 @@ class ClientCore:
         """The certificate between agents."""
         return agent_certificate(self.tls)
 
-    async def federation_status(self, _token: str, _authorizer: Authorizer) -> FederationStatus:
-        """Always raises `DefinitionError`: only servers federate."""
-        raise DefinitionError(
-            "federation status is known to servers alone: ask a server's HTTP address"
-        )
+    async def federation_status(self, token: str, _authorizer: Authorizer) -> FederationStatus:
+        """Returns the report of one of the servers. Raises `ProconsulError`."""
+        request = DCSpecificRequest(datacenter=self.config.identity.datacenter, token=token)
+        try:
+            report = await self.call(methods.FEDERATION_STATUS, request)
+        except errors.UnknownMethodError:  # Remove in 0.5.0.
+            raise DefinitionError(
+                "this client's server runs Consul or 0.3.0: run this on a server, or upgrade the servers"
+            ) from None
+        await load("proconsul.federation.status.status_report")
+        from proconsul.federation.status.status_report import FederationStatus
+
+        return msgspec.json.decode(report.document, type=prepared(FederationStatus))
+
+    def share_status(self, _report: Callable[[str], Awaitable[FederationStatus]]) -> None:
+        """Does nothing, because nobody asks a client."""
 
     def stats(self) -> dict[str, dict[str, str]]:
         """For `consul info`."""

@@ -7,7 +7,7 @@ an agent works with either of them and does not ask which one it has.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from proconsul.acl.resolver import TokenResolver
@@ -124,7 +124,11 @@ class AgentCore(Protocol):
         ...
 
     async def federation_status(self, token: str, authorizer: Authorizer, /) -> FederationStatus:
-        """The state of the federation, for `federation status`. Raises `DefinitionError` on clients."""
+        """The state of the federation, for `federation status`. A client asks one of its servers."""
+        ...
+
+    def share_status(self, report: Callable[[str], Awaitable[FederationStatus]], /) -> None:
+        """Lets a server answer its clients with the agent's report for a token."""
         ...
 
     def stats(self) -> dict[str, dict[str, str]]:

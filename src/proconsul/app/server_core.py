@@ -5,7 +5,7 @@ Clients do not load this module, since it brings most of the program.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
@@ -150,6 +150,10 @@ class ServerCore:
         report = report.with_peering(peering, *remote)
         report = report.with_findings(FoundBy.OWN_SERVER, open_choices(context, visible))
         return report.with_sites(sites)
+
+    def share_status(self, report: Callable[[str], Awaitable[FederationStatus]]) -> None:
+        """Answers `Federation.Status` with this report."""
+        self.server.federation_parts.status_reporter.agent_report = report
 
     async def _site_findings(self, token: str, authorizer: Authorizer) -> FindingsReport:
         """A recovery token gets none. If the request fails, the probes show why."""

@@ -33,7 +33,7 @@ def save_token(settings: ConnectionSettings, secret: str, expires_s: int) -> Non
     replace(path, f"{secret} {expires_s}\n")
 
 
-def saved_token(settings: ConnectionSettings) -> str:
+def saved_token(settings: ConnectionSettings, *, is_quiet: bool = False) -> str:
     """Returns the token for this agent, or "". An expired one is reported once, and forgotten.
 
     A file that another user owns or can open is skipped. So `sudo` never acts as the person who ran it.
@@ -50,7 +50,8 @@ def saved_token(settings: ConnectionSettings) -> str:
     except (OSError, ValueError):
         return ""
     forget_token(settings)
-    sys.stderr.write("==> Your sign-in has expired: run `proconsul login -type=oidc`.\n")
+    if not is_quiet:
+        sys.stderr.write("==> Your sign-in has expired: run `proconsul login -type=oidc`.\n")
     return ""
 
 

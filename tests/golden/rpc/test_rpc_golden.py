@@ -55,6 +55,8 @@ ELSEWHERE = {
     "Status.Inspect",
     "Status.Findings",
     "Federation.Findings",
+    "Federation.Status",
+    "Federation.ReportDial",
     "Status.History",
     "Federation.FindingHistory",
     "Status.StateDigest",

@@ -337,10 +337,9 @@ async def test_clients_register_through_servers_and_send_their_coordinates() -> 
         await until(lambda: statuses(server, "c1").get("service:web") == c.CRITICAL)
         await until(lambda: server.store.coordinates.of_node("c1").value)
         assert second.try_rpc(methods.STATUS_PING, None) is None
-        with pytest.raises(DefinitionError, match="known to servers alone"):
-            await second.federation_status("")
         report = await first.federation_status("")
-        assert report
+        passed_on = await second.federation_status("")
+        assert (passed_on.node, passed_on.certificates) == ("s1", report.certificates)
         await second.depart()
         await second.stopped.wait()
         await until(lambda: server.store.catalog.node("c1").value is None)

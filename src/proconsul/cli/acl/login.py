@@ -17,10 +17,11 @@ from proconsul.cli.command import (
     out,
     pairs,
 )
-from proconsul.cli.saved_tokens import forget_token, save_token, token_path
+from proconsul.cli.saved_tokens import forget_token, save_token, saved_token, token_path
 from proconsul.cli.tokens import with_saved_token
 from proconsul.client import Client, calls, models
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 
 _CALLBACK_FLAG = "oidc-callback-listen-addr"
@@ -109,9 +110,13 @@ def _keep(token: models.ACLToken, sink: str, client: Client) -> None:
         with file_errors("Error writing token to file sink", Path(sink)):
             write(Path(sink), token.secret_id)
         return
+    former = saved_token(client.settings, is_quiet=True)
     expiry = datetime.fromisoformat(token.expiration_time or "").astimezone()
     with file_errors("Error saving the token", Path(token_path(client.settings))):
         save_token(client.settings, token.secret_id, int(expiry.timestamp()))
+    if former:  # A later `logout` could not end it.
+        with suppress(CommandError):
+            client.using(token=former).acl.logout()
     out(f"Signed in as the {token.description} until {expiry:%Y-%m-%d %H:%M %Z}.")
     if client.settings.token:
         err("==> Unset CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE, because commands prefer them.")
@@ -134,8 +139,14 @@ def logout(parsed: Parsed) -> int:
         if not is_given and (signed_in := with_saved_token(client.settings)):
             client = Client(signed_in)
             forget_token(signed_in)
-        kind = s.kind_of_token(parsed, client, calls.acl.own_token())
-        client.acl.logout()
+        try:
+            kind = s.kind_of_token(parsed, client, calls.acl.own_token())
+            client.acl.logout()
+        except AclNotFoundError:
+            if is_given or not client.settings.token:
+                raise
+            err("==> The servers do not know your token any more. It is removed from this machine.")
+            return 0
     return arrival.await_on_request(parsed, client, kind)
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from difflib import get_close_matches
 from functools import partial
 
 from proconsul.cli import arrival
@@ -47,7 +49,8 @@ _IDENTITY_FLAG = strings_flag(
 def add(parsed: Parsed) -> int:
     """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
     reports, `dial` can also run `connect dial`, and `admin` can do everything. Intentions decide
-    what an identity may reach. Her earlier tokens stay valid. It needs acl = "write".
+    what an identity may reach. Her earlier tokens keep their roles, so remove her first to take a
+    role away. It needs acl = "write".
 
     $ proconsul people add ada
     $ proconsul people add -role dial -identity support grace@example.com
@@ -141,7 +144,9 @@ def remove(parsed: Parsed) -> int:
             out(_describe_connections(decode_report(document, PersonRemovalReport).person, keeps))
         if not parsed["dry-run"]:
             document = send().raw
-    lines = _outcome(decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"])
+    lines = _outcome(
+        client, decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"]
+    )
     text = "\n".join(map(printable, lines))
     return arrival.conclude(
         parsed, client, None if parsed["dry-run"] else arrival.MEMBERSHIP, document, text
@@ -160,16 +165,21 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     )
 
 
-def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
+def _outcome(client: Client, report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
     person = report.person
     verb = "Removed" if is_done else "This would remove"
-    yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
-    if not (person.last_sign_in or person.identities):
+    if person.last_sign_in or person.identities:
+        yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
+    else:
+        yield f"{verb} only the name {person.name}."
         yield "The primary knows no token and no certificate of hers. Check the spelling of the name."
+        if similar := _similar_names(client, person.name):
+            yield f"These people KEEP THEIR ACCESS: {', '.join(similar)}."
     if report.providers:
+        subject = "She" if person.auth_methods else "If she has an account at a provider, she"
         yield (
-            f"She CAN SIGN IN AGAIN with the auth method {', '.join(report.providers)}, as long as its"
-            " provider accepts her. Disable her account there first."
+            f"{subject} CAN SIGN IN AGAIN with the auth method {', '.join(report.providers)}, as long as its"
+            " provider accepts her. Disable her account there, and repeat this if she has signed in by then."
         )
     if report.outdated:
         yield (
@@ -178,6 +188,17 @@ def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
         )
     if not is_done:
         yield "Nothing was changed."
+
+
+def _similar_names(client: Client, name: str) -> list[str]:
+    """Returns the listed people that may have been meant, such as `ada@example.com` for `ada`."""
+    listed = []
+    with suppress(CommandError):  # The outcome of the removal must still be printed.
+        listed = [
+            row.name for row in decode_report(client.operator.people().raw, PersonList).people
+        ]
+    close = get_close_matches(name, listed, cutoff=0.8)
+    return [other for other in listed if other in close or other.startswith(name)]
 
 
 def _name(parsed: Parsed) -> str:

@@ -31,7 +31,8 @@ def show(parsed: Parsed) -> int:
     """Prints when the findings of each site began and ended, including the outages of services,
     and when nobody observed a site. The primary has the history of all sites, and every other
     site has its own. It also prints who has changed intentions, config entries, ACLs and the
-    membership in this datacenter, who has signed in, and who got certificates.
+    membership in this datacenter, who has signed in, and who got certificates, unless
+    you name another site.
     Times are in UTC. The exit status is 0 whatever the history contains.
 
     $ proconsul federation history
@@ -96,6 +97,9 @@ def _changes(report: h.HistoryReport) -> Iterator[str]:
         yield from (f"      {line}" for line in change.difference)
     if until := report.changes_dropped_until:
         yield from ("", f"Some changes until {_moment(until)} are no longer kept.")
+    if report.changes_need_acl_read:
+        yield ""
+        yield 'Sign-ins, calls, refusals, ACLs and the membership are not shown: they need acl = "read".'
 
 
 def _begins_late(site: h.SiteEntries, report: h.HistoryReport) -> bool:

@@ -13,6 +13,7 @@ from proconsul.cli.command import (
     columnize,
     command,
     connect,
+    err,
     out,
     out_result,
     wants_json,
@@ -55,8 +56,10 @@ def show(parsed: Parsed) -> int:
     `people add`, she gets the findings of the named site, or of this machine's site.
     """
     directory = directory_of(parsed)
-    if not (directory or os.geteuid() == 0) and (client := connect(parsed)).settings.token:
-        return show_site(parsed, client, "" if parsed.args else _own_site(client))
+    if not (directory or os.geteuid() == 0):
+        if (client := connect(parsed)).settings.token:
+            return show_site(parsed, client, "" if parsed.args else _own_site(client))
+        err("==> Without root, this needs CONSUL_HTTP_TOKEN or `proconsul login -type=oidc`.")
     if parsed.args:
         return _show_site(parsed, directory)
     rows = []

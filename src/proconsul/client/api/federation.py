@@ -373,7 +373,7 @@ class FederationOperations(ApiGroup[ClientT]):
     def status(self) -> ApiCall[models.FederationStatus]:
         """Reports the route to every datacenter, or where it fails.
 
-        It is the report of `federation status`. Send it to a server.
+        It is the report of `federation status`. A client passes on that of a server.
 
         Permissions: operator:read.
         """

@@ -366,6 +366,7 @@ class HistoryReport(Model):
     sites: list[models.SiteEntries] = json_field("Sites")
     changes: list[models.ChangeEntry] = json_field("Changes")
     changes_dropped_until: str = json_field("ChangesDroppedUntil")
+    changes_need_acl_read: bool = json_field("ChangesNeedAclRead")
 
 
 class Impact(Model):

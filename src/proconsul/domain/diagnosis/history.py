@@ -187,6 +187,8 @@ class HistoryReport(ReportRecord, frozen=True):
     """Who did what in `datacenter`, the oldest first."""
     changes_dropped_until: str = ""
     """If set, some changes of the period up to this time are no longer kept."""
+    changes_need_acl_read: bool = False
+    """True if the token lacks `acl:read`. It does not reveal whether any entry was left out."""
 
 
 def merge(first: SiteHistory, *others: SiteHistory) -> SiteHistory:

@@ -38,6 +38,7 @@ from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.status import RaftViews
+from proconsul.server.reads import RequestError
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
@@ -234,6 +235,15 @@ def reports(
         own = partial(probes.links, request)
         return await relay.answer(methods.INTERNAL_FEDERATION_LINKS, own, request, call)
 
+    async def whole_status(request: DCSpecificRequest, call: Call) -> ServerReport:
+        """A client gets exactly what `federation status` would show on this server."""
+        from proconsul.federation.status import documents
+
+        call.authorizer.require("operator:read")
+        if reporter.agent_report is None:
+            raise RequestError("this server is still starting, so try again")
+        return await compute(documents.encoded, await reporter.agent_report(request.token))
+
     async def make_details() -> ServerReport:
         from proconsul.federation.status import documents
 
@@ -247,6 +257,7 @@ def reports(
     server_details = partial(relay.answer, methods.INTERNAL_SERVER_DETAILS, lambda: details)
     return Subsystem(
         [
+            Endpoint(methods.FEDERATION_STATUS, Cost.EVERYBODY, whole_status),
             Endpoint(methods.INTERNAL_FEDERATION_LINKS, Cost.EVERYBODY, links),
             Endpoint(methods.INTERNAL_SERVER_DETAILS, Cost.EVERYBODY, server_details),
             Endpoint(methods.INTERNAL_FEDERATION_SURVEY, Cost.EVERYBODY, probe_report),

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
@@ -78,6 +78,8 @@ class StatusReporter:
         has_called_since: Callable[[str, float], bool],
     ) -> None:
         self.obstacles = TunnelObstacles(context, last_seen, has_called_since)
+        self.agent_report: Callable[[str], Awaitable[FederationStatus]] | None = None
+        """Makes the report of this server's agent for a token, which adds peerings and certificates."""
         self._has_called_since = has_called_since
         self._unresponsive = unresponsive
         self._last_seen = last_seen

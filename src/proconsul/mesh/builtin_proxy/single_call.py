@@ -98,6 +98,7 @@ class SingleCall:
             message = f"Cannot get a certificate for {self._source}: {error}"
             if error.status == 403:
                 message += (
+                    "\nIf you have no valid token, get one, for example with `proconsul login -type=oidc`."
                     f"\nThe token needs service:write on {self._source}, or a person's role that dials as it:"
                     " see `proconsul people add -help`. For a program, create one with"
                     f" `proconsul acl token create -service-identity {command_word(self._source)}`."

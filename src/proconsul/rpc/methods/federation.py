@@ -58,6 +58,8 @@ STATUS_FINDINGS = Method("Status.Findings", sr.SiteReportRequest, sr.SiteReport,
     access=Access.SERVERS, is_synchronous=False, is_rate_limited=False, needs_state=False)
 FEDERATION_FINDINGS = Method("Federation.Findings", sr.FindingsRequest, sr.FindingsReport, Routing.HERE,
     capability=Capability.SITE_FINDINGS, is_synchronous=False)
+FEDERATION_STATUS = Method("Federation.Status", o.DCSpecificRequest, f.ServerReport, Routing.HERE,
+    capability=Capability.SITE_FINDINGS, is_synchronous=False)
 STATUS_HISTORY = Method("Status.History", fh.HistoryCopyRequest, fh.HistoryCopy, Routing.HERE,
     access=Access.SERVERS, capability=Capability.SITE_FINDINGS, is_synchronous=False,
     is_rate_limited=False, needs_state=False)

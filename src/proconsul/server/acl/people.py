@@ -114,9 +114,9 @@ class _People:
         )
 
     async def _providers(self, person: p.PersonSummary) -> tuple[str, ...]:
-        """Returns her auth methods that still exist. If nothing is known of her, any provider may be hers."""
+        """Returns her auth methods that still exist. If none is known, any provider may have her name."""
         rows = (await run_steps(self._system.rows.all(AUTH_METHODS, lambda _: True))).value
-        if person.last_sign_in:
+        if person.auth_methods:
             return tuple(row.name for row in rows if row.name in person.auth_methods)
         return tuple(row.name for row in rows if row.type == "oidc")
 

@@ -22,7 +22,7 @@ NEEDS = {
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
         Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts
-        Federation.Findings Federation.FindingHistory""",
+        Federation.Findings Federation.FindingHistory Federation.Status""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet

@@ -76,8 +76,8 @@ async def test_a_removal_names_her_provider_as_long_as_its_auth_method_exists() 
             MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token.hashed()])
         )
         await call(server, "ACL.TokenSet", acl_token=ACLToken(description="person bob"))
-        for name, providers in {"bob": (), "ada": ("sso",), "unknown": ("sso",)}.items():
-            assert (await call(server, "People.Remove", name=name)).providers == providers
+        for name in "bob", "ada", "unknown":  # Bob has never signed in, but may have an account.
+            assert (await call(server, "People.Remove", name=name)).providers == ("sso",)
         assert not (await call(server, "People.List")).people
 
 

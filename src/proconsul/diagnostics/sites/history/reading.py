@@ -96,6 +96,7 @@ def _with_changes(
         report,
         changes=change_entries(selected, authorizer),
         changes_dropped_until=_time(dropped_ns // 10**9) if dropped_ns > since_ns else "",
+        changes_need_acl_read=not authorizer.acl_read(),
     )
 
 

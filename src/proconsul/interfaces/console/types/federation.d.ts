@@ -98,6 +98,7 @@ export interface History {
   Sites: SiteEntries[];
   Changes: ChangeEntry[];
   ChangesDroppedUntil: string;
+  ChangesNeedAclRead: boolean;
 }
 
 export interface Hop extends Finding {

@@ -71,7 +71,7 @@ function overview(history) {
  * Each line of a difference is a row, because the rows of a long table have only one line.
  * @param {History} history
  */
-function changes({ Datacenter, Changes, ChangesDroppedUntil }) {
+function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead }) {
   const rows = Changes.toReversed().flatMap((/** @type {ChangeEntry} */ change) => [
     { time: moment(Date.parse(change.Time)), author: change.Author, text: change.Summary },
     ...change.Difference.map((text) => ({ time: "", author: "", text })),
@@ -90,7 +90,8 @@ function changes({ Datacenter, Changes, ChangesDroppedUntil }) {
     "No change that this token may read was recorded in this period.",
   );
   const dropped = ChangesDroppedUntil && `. Some until ${moment(Date.parse(ChangesDroppedUntil))} are no longer kept`;
-  const total = html`<span class="muted">${count(Changes.length, "change")}${dropped}</span>`;
+  const hidden = ChangesNeedAclRead ? ". Sign-ins, calls and ACLs need acl:read" : "";
+  const total = html`<span class="muted">${count(Changes.length, "change")}${dropped}${hidden}</span>`;
   return card(`Who did what in ${Datacenter}`, list, total);
 }
 
