@@ -180,7 +180,7 @@ def _work(team: Team) -> None:
         team.types(user, "ssh_config")
         desk.until(f"echo whoami | {team.command(user, team.step('ssh'))}", user)
     team.open_terminal("ada", "ssh")
-    desk.run("echo 'echo I am $USER' 1<> ssh.in")
+    desk.run("echo 'echo I am $USER' | timeout 30 tee ssh.in")
     desk.until("cat ssh.log", "I am ada")
     team.open_terminal("ada", "forward")
     desk.until(team.command("ada", team.step("query")), "current_user.* ada")
@@ -195,7 +195,7 @@ def _change_the_policy(team: Team) -> None:
 
 def _remove(team: Team) -> None:
     desk = team.desk
-    desk.run("echo 'echo still here' 1<> ssh.in")
+    desk.run("echo 'echo still here' | timeout 30 tee ssh.in")
     assert "ended with" not in desk.until("cat ssh.log", "still here")
     began = time.monotonic()
     assert "CAN SIGN IN AGAIN" in team.types("grace", "remove")
