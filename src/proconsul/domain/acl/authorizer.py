@@ -315,6 +315,14 @@ class AllowAll(Authorizer):
         return self
 
     @override
+    def dial(self, identity: str) -> bool:
+        return True
+
+    @override
+    def dial_any(self) -> bool:
+        return True
+
+    @override
     def node_read(self, node: str) -> bool:
         return True
 
