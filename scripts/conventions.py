@@ -41,6 +41,8 @@ VIEWS = tuple(
     PACKAGE + folder for folder in ("cli/", "interfaces/", "host/status/", "diagnostics/overview/")
 )
 """The folders that select and format findings."""
+DETECTORS_BESIDE_VIEWS = (PACKAGE + "host/status/upstream_findings.py",)
+"""These make findings from the observations in their folder, and format nothing."""
 VERDICTS_IN_VIEWS = {
     PACKAGE + path: count
     for path, count in {
@@ -96,7 +98,7 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
             yield from _linux_calls(path, text)
         if path.startswith(API_USERS):
             yield from _url_literals(path, text)
-        if path.startswith(VIEWS):
+        if path.startswith(VIEWS) and path not in DETECTORS_BESIDE_VIEWS:
             yield from _verdicts(path, module)
 
 

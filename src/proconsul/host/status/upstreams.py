@@ -15,7 +15,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
-from proconsul.host.upstream_findings import takes_calls, upstream_finding
+from proconsul.host.status.upstream_findings import takes_calls, upstream_finding
 from proconsul.util.address import host_port
 
 
