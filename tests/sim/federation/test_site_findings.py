@@ -17,6 +17,7 @@ from tests.sim.federation.layouts import client_in_secondary, only_primary, star
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.many_sites import add_hub, add_sites, mean_usage
+from tests.support.simulation.replicas import server_of
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 from tests.support.simulation.wan_meter import WanMeter
@@ -184,6 +185,9 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
 
     s1 = federation["s1"]
     u1 = federation["u1"]
+    # A site that has never answered a ping counts as not having worked, and is reported as `no-tunnel`.
+    recorder = server_of(s1).federation_parts.recorder
+    federation.until(lambda: "dc3" in recorder.last_seen)
     shows(s1)
     if fault == "hangs":
         u1.pause()
