@@ -41,7 +41,10 @@ VIEWS = tuple(
     PACKAGE + folder for folder in ("cli/", "interfaces/", "host/status/", "diagnostics/overview/")
 )
 """The folders that select and format findings."""
-DETECTORS_BESIDE_VIEWS = (PACKAGE + "host/status/upstream_findings.py",)
+DETECTORS_BESIDE_VIEWS = (
+    PACKAGE + "diagnostics/overview/server_findings.py",
+    PACKAGE + "host/status/upstream_findings.py",
+)
 """These make findings from the observations in their folder, and format nothing."""
 VERDICTS_IN_VIEWS = {
     PACKAGE + path: count

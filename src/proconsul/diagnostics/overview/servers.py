@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient, SiteResponse
 from proconsul.diagnostics.overview.findings import Freshness, State, worst
+from proconsul.diagnostics.overview.server_findings import advise
 from proconsul.diagnostics.overview.server_rows import (
     AutopilotRow,
     HealthRow,
     Overview,
     ServerRow,
 )
-from proconsul.diagnostics.server_findings import advise
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import CannotReportError

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.certificates import CertificateWatch, agent_certificate, mesh_certificates
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
-from proconsul.diagnostics.server_findings import low_disk, missed_snapshots
+from proconsul.diagnostics.overview.server_findings import low_disk, missed_snapshots
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.diagnostics.sites.services import summarise_services
 from proconsul.domain.acl.authorizer import EVERYTHING

@@ -9,8 +9,8 @@ from proconsul.config.debug_config import debug_config
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
 from proconsul.diagnostics.overview.findings import State
+from proconsul.diagnostics.overview.server_findings import advise
 from proconsul.diagnostics.overview.server_rows import Overview, ServerRow
-from proconsul.diagnostics.server_findings import advise
 from proconsul.domain.operator.scheduled_snapshots import (
     SavedSnapshot,
     SnapshotProtection,
