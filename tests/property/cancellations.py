@@ -40,16 +40,27 @@ class Canceller:
 
     def _observe_rpcs(self, patch: pytest.MonkeyPatch) -> None:
         serve = Forwarder._serve
+        handle = Forwarder._handle
+
+        def observed(endpoint: Any, request: Any) -> Any:
+            variant = endpoint.method.name, *(getattr(request, name, "") for name in _VARIANTS)
+            wrapped = copy.copy(endpoint)
+            wrapped.handler = lambda *args: self._handle(variant, endpoint.handler(*args))
+            return wrapped
 
         def observed_serve(forwarder: Forwarder, endpoint: Any, request: Any, source: Any) -> Work:
             if endpoint.method.is_read:
                 return serve(forwarder, endpoint, request, source)
-            variant = endpoint.method.name, *(getattr(request, name, "") for name in _VARIANTS)
-            observed = copy.copy(endpoint)
-            observed.handler = lambda *args: self._handle(variant, endpoint.handler(*args))
-            return _as_caller(serve(forwarder, observed, request, source))
+            return _as_caller(serve(forwarder, observed(endpoint, request), request, source))
+
+        def observed_handle(forwarder: Forwarder, endpoint: Any, request: Any, call: Any) -> Work:
+            """The requests of branches do not pass `_serve`."""
+            if endpoint.method.is_read or not call.branch:
+                return handle(forwarder, endpoint, request, call)
+            return _as_caller(handle(forwarder, observed(endpoint, request), request, call))
 
         patch.setattr(Forwarder, "_serve", observed_serve)
+        patch.setattr(Forwarder, "_handle", observed_handle)
 
     def _observe_http(self, patch: pytest.MonkeyPatch) -> None:
         send = HttpConnection._finish

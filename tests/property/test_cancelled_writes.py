@@ -11,6 +11,7 @@ import json
 from collections.abc import Iterator
 from itertools import count
 from typing import Any
+from unittest import mock
 
 import pytest
 from cryptography import x509
@@ -20,8 +21,10 @@ from msgspec.structs import asdict
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
+from proconsul.domain.federation.removed_people import removals_of
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http.routes import routes
+from proconsul.net.http import json_client
 from proconsul.pki.agent_ca import signing_request
 from proconsul.pki.agent_listings import sign_own_row
 from proconsul.pki.agent_proofs import sign_request
@@ -29,7 +32,9 @@ from proconsul.rpc.methods import METHODS
 from proconsul.runtime.shield import WriteShield
 from tests.property.cancellations import Canceller
 from tests.property.plain_server import start_plain_server
+from tests.sim.federation.test_oidc_logins_at_sites import begin, configure, finish
 from tests.support.issuer_support import Issuer
+from tests.support.oidc_support import Provider
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 
@@ -41,6 +46,7 @@ WRITES = {name for name, method in METHODS.items() if not method.is_read} | {
     if pattern.startswith("/v1/agent/") and set(route.methods) != {"GET"}
 } - {"/v1/agent/connect/authorize"}
 ISSUER = Issuer()
+PROVIDER = Provider()
 
 
 def send(
@@ -51,7 +57,7 @@ def send(
     return response.json() if response.body else None
 
 
-def call(machine: Machine, name: str, **fields: Any) -> Any:
+def call(machine: Machine, name: str, /, **fields: Any) -> Any:
     method = METHODS[name]
     common = {"datacenter": machine.datacenter, "token": machine.federation.token}
     common = {key: value for key, value in common.items() if hasattr(method.request, key)}
@@ -246,6 +252,23 @@ def confinement(server: Machine, _name: str) -> None:
     assert server.agent.core.server.context.membership.roles.is_branch("dc2")
 
 
+def people(server: Machine, name: str) -> None:
+    """It needs dc2 to be a branch."""
+    branch = server.federation["t1"]
+    with mock.patch.object(json_client, "fetch", PROVIDER.fetch):
+        if not server.http("GET", "/v1/acl/auth-method/staff"):
+            configure(server, PROVIDER)
+        token = finish(branch, begin(branch, PROVIDER))["SecretID"]
+    call(branch, "Federation.ReportDial", token=token, service="people", target="ssh")
+    send(branch, "POST", "acl/logout", token=token)
+    call(server, "People.Remove", name=name)
+    removed = removals_of(server.agent.core.server.context.membership.refresh(), name)
+    method = METHODS["People.CutOffBranch"]
+    report = method.request(datacenter="dc1", name=name, at_ns=removed.latest_ns)
+    sending = branch.agent.core.server.context.call_datacenter(method, "dc1", report)
+    assert branch.wait(sending, unit="agent")
+
+
 def leadership(server: Machine, _name: str) -> None:
     federation = server.federation
     if len(federation.servers("dc1")) == 1:
@@ -292,7 +315,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement,
+    confinement, people,
 )  # fmt: skip
 
 
