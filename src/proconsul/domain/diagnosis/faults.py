@@ -54,10 +54,11 @@ class Viewpoint(NamedTuple):
 def is_own_clock_wrong(skewed: int, others: int) -> bool:
     """Returns True if our clock differs from those of `skewed` out of `others` responding sites.
 
-    It takes a majority and at least two, so that one hostile branch cannot blame us. Without this rule, a
-    wrong clock at the hub would be a fault of each of its hundred sites.
+    Without this rule, a wrong clock at the hub would be a fault of each of its hundred sites. It takes more
+    than three quarters, because two sites out of three may simply both be wrong. It also takes at least two,
+    so that one hostile branch cannot blame us.
     """
-    return skewed >= SKEWED_SITES_MIN and 2 * skewed > others
+    return skewed >= SKEWED_SITES_MIN and 4 * skewed > 3 * others
 
 
 def link_fault(*ends: str) -> str:
