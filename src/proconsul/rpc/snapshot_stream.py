@@ -31,6 +31,8 @@ HEADER_S = 30.0
 """A peer must send its header within this time."""
 IDLE_S = 60.0
 """A peer must send or accept some bytes within this time, so that it cannot keep files open for ever."""
+LINGER_S = 5.0
+"""After a refusal, the rest of the request is read and dropped for this long at most."""
 READ_BYTES = 64 * 1024
 DIAL_S = 10.0
 SLOT_WAIT_S = 60.0
@@ -105,21 +107,32 @@ async def serve(stream: Stream, caller: SnapshotCaller) -> None:
             header, rest = await _header(stream)
         request = decode(header, SnapshotRequest)
     except (WireError, TimeoutError) as error:
-        response = SnapshotResponse(error=f"failed to decode request: {error}")
-        await stream.write(encode(response))
-        await stream.aclose()
+        await _refuse(stream, f"failed to decode request: {error}")
         return
     client.set((stream.peer.address[0],))
     try:
         response, result = await caller.snapshot(request, _body(stream, rest))
     except (ProconsulError, OSError, TimeoutError) as error:
-        await stream.write(encode(SnapshotResponse(error=str(error) or "timeout")))
-        await stream.aclose()
+        await _refuse(stream, str(error) or "timeout")
         return
     async with aclosing(result):
         await _write(stream, encode(response))
         async for chunk in result:
             await _write(stream, chunk)
+    await stream.aclose()
+
+
+async def _refuse(stream: Stream, reason: str) -> None:
+    """Sends the reason, and closes once the peer has stopped sending (RFC 9112, 9.6).
+
+    A refusal comes before the end of the archive. A socket that is closed with unread bytes resets the
+    connection, so the peer's next write would fail, and it would report "broken pipe" instead of the reason.
+    """
+    await _write(stream, encode(SnapshotResponse(error=reason)))
+    with suppress(TimeoutError, StreamError):
+        async with asyncio.timeout(LINGER_S):
+            while await stream.read(READ_BYTES):
+                pass
     await stream.aclose()
 
 

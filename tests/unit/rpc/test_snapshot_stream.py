@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import Any
 
 import pytest
@@ -12,6 +13,8 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import StreamError
+from proconsul.net.tcp import connect
+from proconsul.net.tcp_server import TcpServer
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.errors import TransportError
@@ -147,6 +150,40 @@ async def test_a_refusal_does_not_wait_for_the_end_of_the_body() -> None:
     dialer = _Dialer(lambda stream: serve(stream, caller))
     with pytest.raises(SnapshotFailed):
         await asyncio.wait_for(call(dialer, TO, SnapshotRequest(), endless(), 99.0), 10)
+
+
+async def test_a_refusal_reaches_a_peer_that_reads_only_after_it_has_sent_its_archive() -> None:
+    """Consul does so always. Ours does so if a write comes before it has seen the refusal."""
+    caller = _Caller()
+    caller.error = NoLeaderError()
+    async with aclosing(TcpServer(lambda stream: serve(stream, caller))) as server:
+        await server.start("127.0.0.1", 0)
+        stream = await connect(server.address, asyncio.get_running_loop().time() + 10)
+        async with aclosing(stream):
+            await stream.write(encode(SnapshotRequest(op=SnapshotOp.RESTORE)))
+            await stream.peek()
+            for chunk in BIG:
+                await stream.write(chunk)
+                await asyncio.sleep(0)
+            await stream.write_eof()
+            assert decode(await stream.read(), SnapshotResponse).error == "No cluster leader"
+
+
+@pytest.mark.virtual_time
+async def test_a_refused_peer_that_goes_on_sending_is_not_read_for_ever() -> None:
+    async def trickle() -> None:
+        while True:
+            await one.write(b"more")
+            await asyncio.sleep(1)
+
+    caller = _Caller()
+    caller.error = NoLeaderError()
+    one, two = memory_pair()
+    await one.write(encode(SnapshotRequest(op=SnapshotOp.RESTORE)))
+    sending = asyncio.create_task(trickle())
+    await asyncio.wait_for(serve(two, caller), snapshot_stream.LINGER_S + 1)
+    sending.cancel()
+    await asyncio.gather(sending, return_exceptions=True)
 
 
 @pytest.mark.virtual_time
