@@ -1,7 +1,12 @@
-"""Uses the membership record to decide which peers an agent accepts (ADR 38, rule 4).
+"""Uses the membership record to decide which TLS peers an agent accepts (ADR 38, rule 4).
 
-OpenSSL has verified the chain by then. With the managed CA that proves little, since every server holds a
-signer. With another CA, only the removal of whole datacenters is enforced.
+OpenSSL has verified the certificate's chain by then. With the managed CA that proves little, since every
+server holds a signing key, and a stolen one can certify any name. So a machine is identified by its public
+key. A certificate counts only if the record lists its key under the same name and role, and has not revoked
+it. A revocation therefore needs no rotation of the CA.
+
+With another CA, the record lists no machines, and only the removal of whole datacenters is enforced.
+`PeerAdmission.refusal` has the rules.
 """
 
 from __future__ import annotations
@@ -24,9 +29,16 @@ _SPIFFE_ID = re.compile(r"spiffe://[^/]+/(?:agent/client|ns/[^/]+)/dc/([^/]+)/.+
 
 
 def datacenters_of(peer: PeerInfo, domain: str) -> set[str]:
-    """Returns the datacenters to which a certificate may belong. The most specific kind of name decides.
+    """Returns the datacenters to which a certificate may belong, in lower case.
 
-    A server's certificate may have `server.<dc>.<domain>` for further datacenters, such as the primary.
+    Only the first of these kinds of names that the certificate has counts:
+
+    1. A SPIFFE ID with a datacenter.
+    2. The name of one server, such as `s1.server.dc2.consul`.
+    3. A general name, such as `server.dc2.consul`, `client.dc2.consul` or `cli.dc2.consul`.
+
+    The order matters because a server's certificate may also have the general name of further datacenters,
+    such as `server.dc1.consul` for the primary.
     """
     suffix = rf"\.([^.]+)\.{re.escape(domain.rstrip('.').lower())}"
     for pattern, names in (
@@ -59,7 +71,23 @@ class PeerAdmission:
     identity: Identity
 
     def refusal(self, peer: PeerInfo) -> Refusal | None:
-        """Returns why the holder of a verified certificate is refused, or None."""
+        """Returns why the holder of a verified certificate is refused, or None.
+
+        The first matching row decides:
+
+            situation                                                               result
+            all of its `datacenters_of` are removed, and none is our own            refused
+            the record has neither machines nor the mark of the managed CA          accepted
+            it does not have exactly one URI, which names a machine                 refused
+            it has a DNS name other than its own ones and `localhost`               refused
+            its key has a `key_problem` under that name and role                    refused
+            it is not a server, and belongs to a branch other than our datacenter   refused
+            otherwise                                                               accepted
+
+        A client's own DNS name is `client.DC.DOMAIN`. A server's are `server.DC.DOMAIN` and
+        `NODE.server.DC.DOMAIN`. The second row also lets an agent that has lost its copy of the record fetch
+        another one.
+        """
         record = self.record
         domain = self.identity.domain
         removed = record.roles.removed - {self.identity.datacenter}
@@ -88,9 +116,11 @@ class PeerAdmission:
         )
 
     def branch_of(self, peer: PeerInfo) -> str:
-        """Returns the branch of an admitted peer; "" for a full member and for this datacenter.
+        """Returns the branch of a peer that was admitted, or "" for a full member and for our own datacenter.
 
-        A key from before a branch was invited again as a full member stays confined until it is disconnected.
+        A branch may be removed, and its name may return as a full member, while an old connection is still
+        open. The old key is refused by then, and its peer goes on counting as that branch until it is
+        disconnected.
         """
         roles = self.record.roles
         if not (roles.confined and peer.uris and (uri := _AGENT_URI.fullmatch(peer.uris[0]))):
@@ -103,7 +133,16 @@ class PeerAdmission:
     def key_problem(
         self, datacenter: str, node: str, key_id: str, *, is_server: bool
     ) -> Refusal | None:
-        """Returns why a key does not count under this name and role, such as "is revoked", or None."""
+        """Returns why a key does not count under this name and role, or None. The first matching row decides:
+
+            situation                                                        reason
+            the key is not listed under this name, and is revoked or pruned  "is revoked"
+            the key is not listed under this name                            "is not listed"
+            the machine is revoked, or its datacenter was removed            "is revoked"
+            it is listed as a server and `is_server` is False, or vice versa "is not listed in this role"
+
+        The machines of a removed datacenter still accept each other.
+        """
         record = self.record
         if (machine := record.machine(datacenter, node, key_id)) is None:
             if record.revocation(Revoked.KEY, key_id, datacenter):
@@ -114,9 +153,10 @@ class PeerAdmission:
         return None if machine.is_server == is_server else Refusal("is not listed in this role")
 
     def is_excluded(self, datacenter: str, node: str, *, as_server: bool = False) -> bool:
-        """Returns True for a name in lower case whose machines are all revoked, removed or pruned.
+        """Returns True if a node name had machines, and all of them are revoked, removed or pruned.
 
-        With `as_server`, it also returns True for the name of a machine that is not a server.
+        `node` must be in lower case. A name that the record has never known is not excluded. With
+        `as_server`, a listed name is also excluded if none of its active machines is a server.
         """
         record = self.record
         if not (machines := lookup(record.machines, by_name, (datacenter, node))):

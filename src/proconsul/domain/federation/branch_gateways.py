@@ -1,7 +1,20 @@
-"""Reduces the federation states that come from a branch, or go to one, to what routing needs (ADR 61).
+"""Reduces the lists of gateways that come from a branch, or go to one, to what routing needs (ADR 61).
 
-A full state has the metadata of nodes, the configuration of proxies, and the output of checks. The functions
-are idempotent, so that all copies of a state compare equal.
+A federation state lists one datacenter's mesh gateways, with the metadata of nodes, the configuration of
+proxies, and the output of checks. A branch is not trusted. It must not learn the private addresses of other
+sites, and must not be able to send a list that breaks or overloads their gateways.
+
+    the state is of     its reader is       gateways          LAN address       WAN address
+    a branch            a full member       at most 4 valid   kept              kept
+    a branch            that branch         at most 4 valid   kept              kept
+    a branch            another branch      at most 4 valid   192.0.2.1:8443    192.0.2.1:8443
+    a full member       a branch            all               the WAN address   kept
+
+In each case, a gateway keeps only its names, its addresses, and whether it carries the traffic of servers.
+Checks that are not critical are dropped. A critical check loses its output, and is renamed to "gateway"
+unless it is that of gossip, of maintenance or of a stopping instance.
+
+The functions are idempotent, so all copies of a state compare equal, however often they were reduced.
 """
 
 from __future__ import annotations
@@ -30,7 +43,12 @@ _KEPT_CHECKS = c.SERF_CHECK_ID, c.NODE_MAINTENANCE, c.SERVICE_MAINTENANCE_PREFIX
 
 
 def state_of_branch(state: FederationState) -> FederationState:
-    """Returns what counts of a branch's own state: a few gateways, which have valid addresses."""
+    """Returns the part of a branch's own state that everybody uses.
+
+    Gateways without a valid WAN address are dropped. The first four of the others stay, and those without a
+    critical check come first. The WAN address gets its canonical spelling, and replaces an invalid LAN
+    address.
+    """
     valid = (row for row in state.mesh_gateways or () if is_address(row.best_address(wan=True)))
     gateways = []
     for row in sorted(valid, key=lambda row: row.is_critical)[:BRANCH_GATEWAYS_MAX]:
@@ -41,14 +59,17 @@ def state_of_branch(state: FederationState) -> FederationState:
 
 
 def state_for_branch(state: FederationState, branch: str, roles: Roles) -> FederationState:
-    """Returns what a branch learns of a state. It gets no private address, and none of another branch."""
+    """Returns any datacenter's state as the branch `branch` may see it."""
     if state.datacenter == branch:
         return state_of_branch(state)
     return _shown(state, roles.is_branch(state.datacenter))
 
 
 def row_for_branch(row: Datacenter, branch: str, roles: Roles) -> Datacenter:
-    """Does the same as `state_for_branch` for a row of the membership record."""
+    """Returns a datacenter's row of the membership record with its gateways as `branch` may see them.
+
+    The branch's own row stays as it is.
+    """
     if row.name == branch or not row.gateways:
         return row
     return replace(row, gateways=_shown_encoded(row.gateways, roles.is_branch(row.name)))

@@ -1,7 +1,28 @@
-"""The rows of the membership record that a branch receives (ADR 61).
+"""Selects the rows of the membership record that a branch receives, which are its *view* (ADR 61).
 
-A view is an allow-list, so a new kind of row does not reach branches. It has the rows that all branches get,
-and those of the branch. Both are found by indexes, so the clients of other sites cost nothing (ADR 67).
+A branch may be stolen, so it should learn little about other sites. It still has to verify their servers,
+reach their gateways, and refuse whatever was revoked. A view is an allow-list, so a new kind of row reaches
+no branch until it is added here:
+
+    rows                                        of the branch itself    of other datacenters
+    servers and their generations               yes                     yes
+    other machines                              yes                     only after a change of their roles
+    revocations of machines, keys and signers   yes                     only for the rows that it gets
+    gateways                                    as it has sent them     without private addresses
+    grants, declarations and tombstones         yes                     no
+    a branch's own roots for the mesh           yes                     no
+    hashes of tokens                            no                      no
+
+Every branch also gets the roles, the roots and signers of the agents' CA, the mesh's roots, the endorsements,
+and the permanent revocations that take the place of pruned servers. The reason that an operator gave for a
+revocation is replaced by "revoked". `unrelated_branches` may later remove other branches from a view.
+
+Full members store a branch's revocations and grants under a *scope*, a prefix such as `shop7@0:`, so that
+they cannot affect another site. The branch stores them without it, so its view has the revocation of
+`shop7@0:abc` as one of `abc`. The view of the branch's own copy then equals the view of a full copy, and the
+two sides can compare digests.
+
+All rows are found by indexes, so the clients of other sites cost nothing (ADR 67).
 """
 
 from __future__ import annotations
@@ -34,10 +55,7 @@ from proconsul.domain.federation.row_maps import grouped, lookup, updated
 
 
 def view_for(record: Membership, branch: str) -> Membership:
-    """Returns the part of the record that a branch shares with full members.
-
-    It is the same for the branch's copy and for a full one once they agree, so their digests match.
-    """
+    """Returns the part of the record that a branch exchanges with full members."""
     return with_own_rows(common_view(record), record, branch)
 
 
@@ -64,7 +82,7 @@ def common_view(record: Membership) -> Membership:
 
 
 def with_own_rows(common: Membership, record: Membership, branch: str) -> Membership:
-    """Returns a branch's view, given the `common_view`. Its revocations and grants lose their scope."""
+    """Returns a branch's whole view, given the `common_view`. Its revocations and grants lose their scope."""
     scope = record.scope(branch)
     machines = lookup(record.machines, by_datacenter, branch)
     scoped = lookup(common.revocations, _by_scope, scope) if scope else []
@@ -99,7 +117,10 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
 
 
 def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
-    """Returns all that `with_own_rows` reads of the record. Unchanged parts compare by their identity."""
+    """Returns the parts of the record that `with_own_rows` reads, as the key for a cache of its result.
+
+    Comparing two keys is cheap, because a part that has not changed is the same object.
+    """
     return (
         record.scope(branch),
         grouped(record.machines, by_datacenter).get(branch),
@@ -138,13 +159,19 @@ def subjects_of(
 
 
 def subject_of(row: Revocation) -> tuple[Revoked, str]:
-    """Returns what a revocation is about, in any scope. A spent use of an invitation is about its machine."""
+    """Returns the kind and the ID of what a revocation concerns, without any scope.
+
+    A row `INVITATION/ENROLMENT` notes that a machine has changed its roles, so it concerns that machine.
+    """
     if enrolment_id := changed_enrolment(row):
         return Revoked.MACHINE, enrolment_id
     return row.kind, row.subject.rpartition(SCOPE_END)[2]
 
 
 def without_reason(row: Revocation) -> Revocation:
-    """Returns the row without the operator's private text."""
+    """Returns a revocation with "revoked" in place of its reason, which may be an operator's private text.
+
+    The reasons "replaced" and "retired" stay, and so does the permanent revocation of a pruned server.
+    """
     is_public = row.reason in (REPLACED, RETIRED) or row.is_permanent
     return row if is_public else replace(row, reason="revoked")

@@ -1,7 +1,23 @@
-"""Derives from the membership record which leaves are refused although their machine is not revoked (ADR 62).
+"""Finds the mesh certificates that are refused although their machine's key is not revoked (ADR 62).
 
-A machine loses a service name when the name is withdrawn, when its role is removed, or when the machine is
-replaced or retired. `exclusions` handles revoked machines, which have separate limits.
+A leaf certificate is valid for days, but a machine has to stop acting as a service when it loses that name.
+So each leaf carries *markers*, which are names for the machine that has requested it, and for its grant or
+role. Proxies refuse a leaf with an excluded marker. This module derives these markers from the membership
+record:
+
+    event                                             excluded marker                  closes connections
+    a service name is withdrawn from a machine        that of each withdrawn grant     if it is a cutoff
+    a machine lacks the role of a gateway or an edge  that of the role                 no
+      after a change of its roles
+    a machine is replaced or retired, and was an      that of the whole machine        no
+      edge or has ever had a service name
+
+A *cutoff* is a withdrawal without `-keep-connections`. The marker of a grant contains the number of earlier
+withdrawals. If `db` is granted, withdrawn and granted again, the leaves with the number 0 stay excluded, and
+the new ones have the number 1. A role has no such number, so its earlier leaves work again if it returns.
+
+Proxies can hold only a limited number of markers, so the oldest ones are dropped. Machines whose keys are
+revoked have a separate limit, and `exclusions` handles them.
 """
 
 from __future__ import annotations
@@ -67,7 +83,12 @@ class WithdrawalCache:
 
 
 def withdrawals_in(record: Membership) -> Withdrawals:
-    """Evaluates the grants. The cost does not grow with their counters, which a branch can choose."""
+    """Returns the markers of withdrawn grants, and counts the withdrawals that close connections.
+
+    Only the last 32 withdrawals of one name from one machine get a marker. A datacenter gets at most 1,024
+    such markers, or 128 if it is a branch, and its most recently withdrawn grants come first. A branch can
+    choose the counters of its grants, so the cost does not grow with them.
+    """
     found = Withdrawals([], Counter(), Counter())
     for grant in lookup(record.grants, _was_withdrawn, True):
         if SCOPE_END not in grant.enrolment_id:
@@ -94,12 +115,19 @@ def _latest_first(grants: Mapping[Grant, ListedMachine]) -> Iterator[EndedGrant]
 
 
 def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGrant]:
-    """Returns the markers to exclude, in ascending order of rank."""
+    """Returns all markers to exclude, in ascending order of rank.
+
+    Callers drop the first ones if there are too many. The rank is the time of the event. A withdrawal counts
+    as 72 hours later than it was, so that routine retirements cannot displace it while its leaves are valid.
+    """
     return sorted((*withdrawals.ended, *_of_dropped_roles(record), *_of_departed_machines(record)))
 
 
 def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:
-    """Yields each role that a machine lacks after a change, since the record omits its earlier roles."""
+    """Yields the markers of the gateway's and the edge's role for each machine that lacks it after a change.
+
+    The record does not say which roles a machine had before, so it may never have had the role.
+    """
     changed = filter(None, grouped(record.revocations, changed_enrolment))
     for machine in lookup(record.machines, by_enrolment, *changed):
         for role in SERVICE_OF_ROLE:
@@ -109,7 +137,7 @@ def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:
 
 
 def _of_departed_machines(record: Membership) -> Iterator[EndedGrant]:
-    """Yields the replaced and retired machines that have had a name."""
+    """Yields the markers of replaced and retired machines that were an edge or had a service name."""
     revocations = lookup(record.revocations, by_kind, Revoked.MACHINE)
     enrolments = {row.subject.rpartition(SCOPE_END)[2] for row in revocations}
     for machine in lookup(record.machines, by_enrolment, *enrolments):
@@ -120,7 +148,7 @@ def _of_departed_machines(record: Membership) -> Iterator[EndedGrant]:
 
 
 def grants_of(record: Membership, machine: ListedMachine) -> list[Grant]:
-    """Returns a row without a scope for each name that a machine has or had."""
+    """Returns one grant without a scope for each service name that a machine has or had, sorted."""
     names = sorted({row.service for row in _rows_of(record, machine)})
     return [record.grant(machine.enrolment_id, name, machine.datacenter) for name in names]
 
@@ -131,7 +159,12 @@ def _rows_of(record: Membership, machine: ListedMachine) -> list[Grant]:
 
 
 def cutoffs_of(record: Membership, grant: Grant, branch: str = "") -> range:
-    """Returns the numbers of a grant's cutoffs that no tombstone counts yet. They are pruned in order."""
+    """Returns the numbers of a grant's cutoffs, from 0, that no tombstone counts yet.
+
+    Pruning moves each cutoff from the grant to a tombstone, the lowest number first, so that the total stays
+    the same. If `grant.cutoffs` is 3 and the first has a tombstone, the result is `range(1, 3)`. At most 256
+    count.
+    """
     incarnation = record.roles.incarnation(branch)
     numbers = range(min(grant.cutoffs, CUTOFFS_MAX))
 

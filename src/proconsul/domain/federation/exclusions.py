@@ -1,4 +1,26 @@
-"""Derives from the membership record whose mesh certificates are refused (ADR 62)."""
+"""Derives from the membership record whose mesh certificates are refused, and whose connections end (ADR 62).
+
+A stolen leaf is valid for days, and a removed datacenter can sign new ones. So certificates name their
+requester, and the proxies' trust anchors exclude such names. An intermediate names its *holder*, which is one
+incarnation of a datacenter: `dc2.0`, or `dc2.1` once the name was removed and admitted again. A leaf carries
+the *marker* of the machine that has requested it.
+
+    event                                             excluded              closes connections
+    a datacenter is removed                           its holder            see `Roles.cutoffs`
+    a machine is revoked: its key and its enrolment   its marker            those of its services
+    the same with `-keep-connections`                 its marker            no
+    a machine is only replaced or retired             see `ended_grants`    no
+
+Proxies close connections when a count of such events rises. A count must therefore never fall, not even when
+the machine is pruned. Otherwise the next revocation would only restore the old count, and would close
+nothing.
+
+The record has no rows of their own for some facts, so they are stored as revocations with special subjects:
+
+    spared/ENROLMENT          the machine's revocation leaves connections open
+    gateway-leaf/ENROLMENT    this client of a branch has had a gateway's leaf
+    ENROLMENT/SERVICE         the machine's revocation closes the connections of this service
+"""
 
 from __future__ import annotations
 
@@ -34,7 +56,11 @@ REVOKED_SERVER_S = 7 * 86400
 
 
 def removed_holders(roles: Roles) -> set[str]:
-    """Returns the incarnations of datacenters that were removed."""
+    """Returns the incarnations of datacenters that were removed, including those whose name has returned.
+
+    If `dc2` was removed, admitted again and removed again, these are `dc2.0` and `dc2.1`. Only the first 32
+    and the last 32 incarnations of one name count.
+    """
     return {
         holder_name(name, incarnation)
         for name, count in roles.removals.items()
@@ -44,7 +70,13 @@ def removed_holders(roles: Roles) -> set[str]:
 
 
 def expelled_holders(roles: Roles) -> set[str]:
-    """Returns the incarnations that were full members, and were removed or confined since."""
+    """Returns the incarnations that were full members, and were removed or confined since.
+
+    These are the holders in `Roles.cutoffs`, and all removed ones other than the last incarnation of each
+    name that was a branch. The roles do not say whether an earlier incarnation of such a name was a branch
+    too, so that counts as expelled. For example, a removed branch is not expelled, but its old incarnation is
+    once the name returns as a branch.
+    """
     confined = {holder_name(*row) for row in (roles.confined or {}).items()}
     return (removed_holders(roles) - confined).union(roles.cutoffs or ())
 
@@ -56,7 +88,10 @@ def marker_of(machine: ListedMachine) -> str:
 
 
 def revoked_machines(record: Membership) -> list[ListedMachine]:
-    """Returns one row of each revoked enrolment, the latest last. A mere replacement does not count."""
+    """Returns one row of each machine whose key and enrolment are both revoked, the latest revocation last.
+
+    A replaced or retired machine has only its enrolment revoked, and does not count. Nor does a pruned one.
+    """
     revocations = lookup(record.revocations, by_kind, Revoked.KEY)
     keys = {row.subject for row in revocations} | {
         row.subject.partition(SCOPE_END)[2] for row in revocations
@@ -72,12 +107,12 @@ def revoked_machines(record: Membership) -> list[ListedMachine]:
 
 
 def sparing(machine: ListedMachine) -> Revocation:
-    """Returns the row that keeps a machine's revocation from ending open connections."""
+    """Returns the row that keeps a machine's revocation from closing open connections."""
     return Revocation(Revoked.MACHINE, f"{SPARED}/{machine.enrolment_id}")
 
 
 def cut_machines(record: Membership, machines: Iterable[ListedMachine]) -> list[ListedMachine]:
-    """Returns those of the revoked `machines` whose open connections are to be ended."""
+    """Returns those of the revoked `machines` that have no `sparing` row, and so close connections."""
     return [
         machine
         for machine in machines
@@ -91,9 +126,10 @@ def gateway_leaf_note(machine: ListedMachine) -> Revocation:
 
 
 def may_have_tunnel(record: Membership, machine: ListedMachine) -> bool:
-    """Returns True if a machine may have had the leaf that opens its branch's tunnels (ADR 64).
+    """Returns True if a machine may have had the leaf that opens its branch's reverse tunnels (ADR 64).
 
-    A server can sign one. A client that has changed its roles has been a server or a gateway.
+    That holds for a gateway, and for a server, which can sign such a leaf. It also holds for a client with a
+    `gateway_leaf_note`, and for any machine that has changed its roles, since it may have been one of those.
     """
     note = gateway_leaf_note(machine)
     return bool(
@@ -111,9 +147,9 @@ def service_revocations(enrolment_id: str, services: Iterable[str], at_s: int) -
 
 
 def revoked_services(record: Membership, machines: Iterable[ListedMachine]) -> Counter[str]:
-    """Counts the results of `service_revocations` for these machines by the name of the service.
+    """Counts for each service how many of these revoked machines close its connections.
 
-    Such rows never cross the border of a branch.
+    It reads the rows of `service_revocations`. Those never enter or leave a branch.
     """
     enrolments = {machine.enrolment_id for machine in cut_machines(record, machines)}
     services = services_by_enrolment(record) if enrolments else {}
@@ -121,10 +157,11 @@ def revoked_services(record: Membership, machines: Iterable[ListedMachine]) -> C
 
 
 def pruned_services(record: Membership, revoked: Iterable[ListedMachine]) -> Counter[str]:
-    """Returns what pruning has taken from the `revoked_services` of the `revoked` machines.
+    """Returns the counts that `revoked_services` lacks because their machines were pruned.
 
-    A count must not fall, or the next revocation would leave older connections open. A confined datacenter's
-    tombstones do not cover the rows from its time as a full member, so those count without their machine.
+    Most are in the tombstones. But the tombstones of a confined datacenter do not cover the rows from its
+    time as a full member. Such a row therefore counts here if its machine is not among the `revoked`, and was
+    not spared.
     """
     if not record.tombstones:
         return Counter()

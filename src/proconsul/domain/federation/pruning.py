@@ -1,6 +1,12 @@
-"""Decides which machines a datacenter prunes from the record, and builds their tombstones (ADR 68).
+"""Decides which machines a datacenter prunes from the membership record, and how (ADR 68).
 
-The rules take values and change nothing. `federation.membership.pruning` decides when they are applied.
+The rows of revoked, replaced and retired machines would otherwise stay on every server for ever. *Pruning*
+replaces them with *tombstones*, which are short hashes that count as revocations. It must not change any
+decision. The machine's key and tokens stay invalid, its invitation stays used, and no connection is closed.
+
+Each datacenter prunes its own machines, so that nobody waits for another site. `prunable` has the rules. They
+take values and change nothing. `federation.membership.pruning` applies them, after it has waited for the
+machines' mesh certificates to expire.
 """
 
 from __future__ import annotations
@@ -42,7 +48,23 @@ _PLAIN = TombstoneGroup()
 
 
 def prunable(record: Membership, policy: TrustPolicy) -> list[ListedMachine]:
-    """Returns the machines that can never be active again, and that this datacenter has to prune."""
+    """Returns the machines that can never be active again, and that this datacenter has to prune.
+
+    A removed datacenter prunes nothing. For any other, the first matching row decides:
+
+        the machine                                                        it is pruned here
+        is active, or shares its key or enrolment with an active one       no
+        is of another datacenter, and we are a branch                      if it has a permanent revocation
+        is of an incarnation of a datacenter that was removed              if we are the primary
+        is of another datacenter                                           no
+        is the last server whose row proves our latest generation          no
+        is a server with a revoked key, whose signers are not replaced     no
+        is any other                                                       yes
+
+    The active machines of other branches do not count in the first row, because a branch can copy any key or
+    ID. A *generation* numbers the recoveries of a datacenter, and the next recovery has to exceed it. A
+    *signer* is a key of the agents' CA, which the thief of a server has, too.
+    """
     here = policy.datacenter
     roles = record.roles
     if here in roles.removed:
@@ -90,7 +112,11 @@ def _was_removed(record: Membership, row: ListedMachine | ListedToken) -> bool:
 def tombstones_for(
     record: Membership, policy: TrustPolicy, machines: Sequence[ListedMachine], now_s: int
 ) -> list[TombstoneBatch]:
-    """Returns the rows that prune some of the `prunable` machines, and tokens that have outlived theirs."""
+    """Returns the batches of tombstones that prune these `prunable` machines.
+
+    They also prune the tokens whose machine has no row any more, if we have pruned that machine, or if we are
+    the primary and its datacenter was removed. A batch has at most 256 tombstones, all of one incarnation.
+    """
     here = policy.datacenter
     identities = _Identities(record, here, machines)
     entries = defaultdict[tuple[str, int, bool], list[_Entry]](list)
@@ -148,7 +174,11 @@ class _Identities:
                 self._tokens[owners[0].id].append(token)
 
     def of(self, machine: ListedMachine) -> Iterator[_Entry]:
-        """The key comes last, so a leader that fails between two batches leaves the row to its successor."""
+        """Yields the tombstones of a machine, each with the counts that it has to preserve.
+
+        The tombstone of the key comes last, because it removes the machine's row. If the leader fails between
+        two batches, the next leader still finds that row, and finishes the work.
+        """
         record = self._record
         enrolment_id = machine.enrolment_id
         scope = _scope(record, machine, self._here)
@@ -176,10 +206,12 @@ class _Identities:
 
 
 def server_revocations(before: Membership, after: Membership, here: str) -> Membership:
-    """Returns the permanent revocations of the servers in `before` that `after` has pruned.
+    """Returns a permanent revocation for each server in `before` that `after` has pruned.
 
-    Clients and other branches get these instead of tombstones. Each server derives them itself, so that the
-    sender of a tombstone cannot leave them out. Former servers count, since a copy may have their old rows.
+    Clients and other branches get no tombstones, but have to refuse such a server, so they get this row. Each
+    server derives it itself, so that the sender of a tombstone cannot leave it out. A machine that has
+    changed its roles or has had a replication token counts as a server, since some copy may still list it as
+    one.
     """
     with_new_roles = _spent_invitations(before)
     served = {row.enrolment_id for row in before.tokens.values() if row.kind == REPLICATION}
@@ -196,10 +228,12 @@ def server_revocations(before: Membership, after: Membership, here: str) -> Memb
 
 
 def exposed_signers(before: Membership, after: Membership, here: str, now_s: int) -> Membership:
-    """Returns the revocations of our signers if `after` has pruned one of our servers too early.
+    """Returns the revocations of all our valid signers if `after` has pruned one of our servers too early.
 
-    A stolen server could otherwise leave no row to revoke, and keep the signers. Only a leader can tell,
-    since a follower may apply the end of a server and its tombstone together.
+    That is the case if the server was still active in `before`, or if its key was revoked and its signers
+    were not replaced yet. A thief could otherwise prune the stolen server, leave no row to revoke, and keep
+    the signers. The result is empty if our whole datacenter was removed. Only a leader may call this, since a
+    follower may apply a regular revocation and its tombstone together.
     """
     is_early = any(
         before.is_active(row) or _awaits_new_signers(before, row)
@@ -213,7 +247,7 @@ def exposed_signers(before: Membership, after: Membership, here: str, now_s: int
 
 
 def _scope(record: Membership, machine: ListedMachine, here: str) -> str:
-    """Returns the scope in which `here` stores what concerns a machine."""
+    """Returns the prefix under which `here` stores a machine's rows. It is empty except for a branch's."""
     is_own = machine.place[:2] == (here, record.roles.incarnation(here))
     return "" if is_own else record.scope_of(machine)
 

@@ -1,7 +1,22 @@
-"""The roles of a federation's datacenters: which one is the primary, and which were removed (ADR 22).
+"""The roles of a federation's datacenters: which is the primary, which are branches, and which were removed.
 
-Every datacenter has a copy. `Roles.merged` is commutative, associative and idempotent, so the copies converge
-in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
+Any datacenter can be cut off or restored, and two have no majority, so roles cannot be agreed by consensus
+(ADR 22). Every datacenter has a copy instead. `Roles.merged` is commutative, associative and idempotent, so
+the copies converge in whatever order they meet (a state-based CRDT; Shapiro et al., 2011). No merge with an
+older copy undoes a removal or a confinement.
+
+A name can be used again after a removal. Each use is an *incarnation*, and machines and invitations belong to
+one incarnation. One counter in `removals`, which only grows, says both:
+
+    count    state                  incarnation    `admits` the machines of
+    0        a member               0              incarnation 0
+    1        removed                0              none
+    2        admitted again         1              incarnation 1
+    3        removed again          1              none
+
+A *branch* is a datacenter that is managed but not trusted, and to *confine* a datacenter makes it one
+(ADR 61). That lasts for its whole incarnation. A removed branch therefore still satisfies `is_branch`,
+although it is not in `branches`. After it is admitted again, it is a full member unless it is confined anew.
 """
 
 from __future__ import annotations
@@ -46,7 +61,7 @@ class Promotion(Struct, frozen=True, order=True):
 
 
 class Roles(Struct, frozen=True, dict=True):
-    """The default is a federation that is as its configuration files describe it."""
+    """One copy of the roles. The default is a federation that is as its configuration files describe it."""
 
     history: tuple[Promotion, ...] = ()
     """The promotions that led to the current primary, the newest first."""
@@ -101,7 +116,7 @@ class Roles(Struct, frozen=True, dict=True):
         return frozenset(filter(self.is_branch, self.confined or ())) - self.removed
 
     def is_branch(self, datacenter: str) -> bool:
-        """Returns True if a datacenter is confined (ADR 61). Only a new incarnation ends that."""
+        """Returns True if the present incarnation of a datacenter is confined, even if it is removed."""
         return bool(self.confined) and self.was_branch(datacenter, self.incarnation(datacenter))
 
     def was_branch(self, datacenter: str, incarnation: int) -> bool:
@@ -121,7 +136,11 @@ class Roles(Struct, frozen=True, dict=True):
         return first != second and self.is_branch(first) and self.is_branch(second)
 
     def distant_from(self, datacenter: str, primary: str) -> frozenset[str]:
-        """Returns the other spokes of a spoke, which it does not watch (ADR 66). The primary is exempt."""
+        """Returns the datacenters that this one does not monitor (ADR 66).
+
+        For a spoke, these are the other spokes. The primary counts as no spoke here, and the result for a
+        datacenter that is not a spoke is empty.
+        """
         spokes = self.branches.union(self.topology.spokes) - {primary}
         return spokes - {datacenter} if datacenter in spokes else frozenset()
 
@@ -139,7 +158,10 @@ class Roles(Struct, frozen=True, dict=True):
         return names
 
     def may_serve(self, datacenter: str, service: str) -> bool:
-        """Returns True if calls and DNS queries for a service may go to a datacenter without naming it."""
+        """Returns True if calls and DNS queries for a service may fail over to a datacenter.
+
+        A full member may serve every name, and a branch only those that are granted to it (ADR 63).
+        """
         return not self.is_branch(datacenter) or self.name_changes(datacenter, service) % 2 == 1
 
     def name_changes(self, branch: str, service: str) -> int:
@@ -208,9 +230,18 @@ class Roles(Struct, frozen=True, dict=True):
         return self.removals.get(datacenter, 0) == 2 * incarnation
 
     def primary(self, configured: str) -> str:
-        """Returns the primary for a server whose `primary_datacenter` is `configured`.
+        """Returns the primary for a server whose setting `primary_datacenter` is `configured`.
 
-        The name of a former primary is outdated. Any other name was set by hand since, and is obeyed.
+        Files are not rewritten by a promotion, so they may name a former primary. Any other name was set by
+        hand, and is obeyed. The first matching row decides:
+
+            `configured` names                     a promotion is in force    result
+            a former primary or a branch           yes                        the primary of that promotion
+            a branch                               no                         see below
+            any other datacenter                   either                     `configured`
+
+        In the second row, the only promotion was void, because its datacenter was confined. The result is the
+        first name in `primaries` that is not a branch, or `configured` if there is none.
         """
         if self.history and (configured in self.primaries or self.is_branch(configured)):
             return self.latest.primary
@@ -219,7 +250,11 @@ class Roles(Struct, frozen=True, dict=True):
         return configured
 
     def issuers(self, primary: str) -> set[str]:
-        """Returns `primary`, and the full members that were the primary in their present incarnation."""
+        """Returns the datacenters whose signatures admit machines.
+
+        These are `primary` and the former primaries, without branches. A former primary stops counting when
+        it is removed, and does not count again when its name returns.
+        """
         terms = [(row.primary, row.removals) for row in self.history]
         terms += [(name, 0) for name in self.primaries if self.history]
         names = {primary} | {name for name, count in terms if self.removals.get(name, 0) == count}
@@ -253,9 +288,19 @@ class Roles(Struct, frozen=True, dict=True):
         return replace(self, relaying=replace(topology, spokes=spokes))
 
     def merged(self, other: Roles) -> Roles:
-        """Returns what follows from both copies.
+        """Returns the roles that follow from both copies.
 
-        If a datacenter was both promoted and confined during a split, its promotion is void.
+            part                        the merge keeps
+            promotions                  the history whose latest has the higher epoch, or else the later time
+            former primaries            all of both copies
+            removals, confinements      the higher number for each datacenter
+            topology                    the later version
+            reachability                that of the later incarnation, or else the later version
+            cutoffs                     all of both copies, and True if they disagree
+            names of branches           the higher count for each name, unless that incarnation was removed
+
+        If a datacenter was promoted on one side of a split and confined on the other, its promotion is
+        dropped from the head of the history. That is the only case in which the epoch goes back.
         """
         confined = dict(sorted([*(self.confined or {}).items(), *(other.confined or {}).items()]))
         removals = dict(sorted([*self.removals.items(), *other.removals.items()]))
@@ -283,12 +328,22 @@ class Roles(Struct, frozen=True, dict=True):
         )
 
     def is_void(self, promotion: Promotion) -> bool:
-        """Returns True if the promotion is unknown here, and its datacenter was admitted again since."""
+        """Returns True for a promotion that an earlier incarnation has made, and that we have never accepted.
+
+        A removed datacenter may go on by itself, and promote itself. While it is removed, callers ignore all
+        that it says. Once its name is admitted again, this rule keeps that promotion from taking over the
+        federation. It is therefore False while the name is removed, and for a promotion in our `history`.
+        """
         count = self.removals.get(promotion.primary, 0)
         return count % 2 == 0 and promotion.removals < count and promotion not in self.history
 
     def is_lossless_since(self, known: Promotion) -> bool:
-        """Returns True if only planned promotions lead from `known` to the current primary."""
+        """Returns True if only planned promotions lead from `known` to the present primary.
+
+        `known` is the last promotion that a datacenter has followed, or the default for none. The result is
+        False if a later one was forced, or if `known` is not in our history, as after it has lost a race. The
+        datacenter may then have data that the present primary lacks.
+        """
         later = [promotion for promotion in self.history if promotion.epoch > known.epoch]
         is_ancestor = known in self.history if known.epoch else len(later) == self.latest.epoch
         return is_ancestor and not any(promotion.forced for promotion in later)

@@ -1,7 +1,17 @@
-"""Decides from the membership record which tokens belong to machines, and which are revoked (ADR 38).
+"""Decides from the membership record which ACL tokens belong to machines, and which are revoked (ADR 38).
 
-The record lists the hash of each secret. A description counts only for a token that it does not list yet,
-which is how the tokens of older builds enter it. The tokens of a branch's machines count only there (ADR 61).
+A restore rewinds the table of tokens. It brings back those of revoked machines, and loses those of new ones.
+The record is never rewound, so it lists the hash of each machine token's secret, and has the last word. A
+token that it revokes does not resolve even if it is stored, and a valid one is created again if it is lost.
+
+    the stored token                                           its row
+    has a listed secret                                        that row, whatever its description says
+    has a secret whose row was pruned                          a row without an owner, which is invalid
+    is global, and is described as a machine's token           a row that is derived from the description
+    is any other                                               none, so no machine's end revokes it
+
+The third row is how the tokens of older releases enter the record. In a branch, it applies only to the
+branch's own machines. The tokens of a branch's machines are valid only in that branch (ADR 61).
 """
 
 from __future__ import annotations
@@ -31,7 +41,7 @@ def token_row(machine: ListedMachine, kind: str, secret: str, accessor_id: str) 
 
 
 class TokenLedger:
-    """The decisions by one version of the record."""
+    """Answers questions about tokens from one version of the record."""
 
     def __init__(self, record: Membership, datacenter: str = "") -> None:
         """`datacenter` is where the tokens are used."""
@@ -67,7 +77,20 @@ class TokenLedger:
         return [machine for machine in named if token.is_of(machine)]
 
     def is_valid(self, token: ListedToken) -> bool:
-        """Returns False if the token was deleted, or revoked with its grant, machine or datacenter."""
+        """Returns True if the token of a row may be used in our datacenter.
+
+        A token is invalid if it was revoked itself, if its datacenter was removed since, if it is of a branch
+        other than ours, or if it is a service's token and that name is withdrawn. Otherwise its machine
+        decides:
+
+            the token's machine                                                   the token is valid
+            is listed                                                             if one of its keys is active
+            is not listed, and the row has its enrolment ID                       unless that ID is revoked
+            is not listed, and the row is from an older release, without an ID    unless the name was taken
+
+        The second row exists because rows arrive in any order. In the third, the name was taken if another
+        machine of that incarnation has it, or if a pruned machine had it.
+        """
         record = self.record
         if record.roles.is_other_branch(token.datacenter, here=self._datacenter):
             return False
@@ -87,7 +110,11 @@ class TokenLedger:
         )
 
     def is_revoked(self, token: ACLToken) -> bool:
-        """Returns True if a stored token must not resolve."""
+        """Returns True if a stored token must not resolve.
+
+        That holds if its row is not valid, if it comes from a login at the Kubernetes cluster of a removed
+        datacenter, or if it belongs to a removed person.
+        """
         if token.auth_method and cluster_of(token.auth_method) in self.record.roles.removed:
             return True
         if is_of_removed_person(self.record, token):
@@ -96,7 +123,11 @@ class TokenLedger:
         return listed is not None and not self.is_valid(listed)
 
     def restorable(self, secret: str) -> ListedToken | None:
-        """Returns the row of a secret whose token must be created again if it is lost."""
+        """Returns the row of a secret whose token must be created again if it is lost, or None.
+
+        The row must be valid and have a kind. An operator's copy has no kind, since its permissions are
+        unknown.
+        """
         token = self.listed(secret)
         return token if token and token.kind and self.is_valid(token) else None
 

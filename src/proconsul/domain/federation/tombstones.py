@@ -1,7 +1,24 @@
-"""What remains of pruned machines in the membership record: a short hash of each identity (ADR 68).
+"""The tombstones that remain of pruned machines in the membership record (ADR 68).
 
-Rows and tombstones form a two-phase set (Shapiro et al., 2011). A tombstone counts as a revocation, and a
-merge drops the rows that it covers. `pruning` decides which tombstones are written.
+Copies of the record are merged by union, so a deleted row would return from any old copy or snapshot. A
+*tombstone* prevents that. It is a hash of 10 bytes, the *fingerprint*, of one identity, such as a key. It
+counts as a revocation, and a merge drops the rows that it *covers*. Tombstones are never deleted, so rows and
+tombstones form a two-phase set (Shapiro et al., 2011). `pruning` decides which ones are written.
+
+    the tombstone of    covers
+    a key               its machine's row, generation and declarations, and the key's revocation
+    an enrolment        its grants, its revocation, and the notes about it, such as `spared/ENROLMENT`
+    a token             the token's row and its revocation
+    an invitation       its revocation
+    a name              no row. It refuses only tokens and gossip that name no enrolment
+
+No tombstone covers the revocation of a signer, or the permanent revocation that a pruned server keeps.
+
+A branch must not be able to prune another site's machines. So other datacenters store its batches as
+*scoped*. A scoped tombstone covers only the rows of that branch, in the incarnation that has written it or an
+earlier one. It never covers a token's row. For example, a scoped tombstone from incarnation 0 of `shop7` does
+not cover the same key in `dc1`, nor in incarnation 1 of `shop7`. A tombstone without a scope counts
+everywhere.
 """
 
 from __future__ import annotations
@@ -54,7 +71,11 @@ def unpack(packed: bytes) -> Iterator[bytes]:
 
 
 class TombstoneGroup(Struct, frozen=True, order=True, omit_defaults=True):
-    """Concatenated fingerprints. The other fields are for enrolments, and keep counts from falling."""
+    """Concatenated fingerprints with the same history.
+
+    The other fields are set for enrolments and cutoffs. They preserve the counts of used invitations and of
+    closed connections, which the dropped rows have provided before.
+    """
 
     fingerprints: bytes = b""
     invitations: tuple[str, ...] = ()
@@ -139,7 +160,11 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         return result
 
     def has(self, kind: str, subject: str, datacenter: str = "", incarnation: int = 0) -> bool:
-        """Returns True for a pruned identity. Those of a branch need its name and incarnation."""
+        """Returns True if an identity has a tombstone.
+
+        A tombstone without a scope always counts. A scoped one counts only if `datacenter` is its branch, and
+        if `incarnation` is not later than the one that has written it.
+        """
         if not self:
             return False
         value = fingerprint(kind, subject)
@@ -173,7 +198,7 @@ class TombstoneTable(dict[str, TombstoneBatch]):
 
     @cached_property
     def cut_services(self) -> Counter[str]:
-        """How many pruned machines have ended the connections of each service. Other branches end none."""
+        """For each service, how many tombstones stand for closed connections. Scoped batches do not count."""
         cuts = {
             (name, value)
             for batch in self.values()
@@ -211,9 +236,14 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         return self.has(Revoked.MACHINE, row.enrolment_id, row.datacenter, row.incarnation)
 
     def covers_machine(self, row: ListedMachine) -> bool:
+        """Returns True if the machine's key has a tombstone. That of its enrolment is not enough."""
         return self.has(Revoked.KEY, row.key_id, row.datacenter, row.incarnation)
 
     def covers_own_row(self, row: Generation | Declarations) -> bool:
+        """Returns True if the key that has signed this row has a tombstone.
+
+        Such a row names no incarnation, so a scoped tombstone from any incarnation of its branch counts.
+        """
         return self.has(Revoked.KEY, row.key_id, row.datacenter)
 
     def covers_token(self, row: ListedToken) -> bool:
@@ -223,6 +253,12 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         return self.has(Revoked.MACHINE, *_unscoped(row.enrolment_id))
 
     def covers_revocation(self, row: Revocation) -> bool:
+        """Returns True if a merge drops this revocation, because a tombstone has taken its place.
+
+        A subject with a slash, such as `INVITATION/ENROLMENT` or `ENROLMENT/SERVICE`, is a note about a
+        machine, and goes with that enrolment. A scoped tombstone covers only a subject with its branch's
+        scope.
+        """
         if row.kind is Revoked.SIGNER or row.is_permanent or row.id == UNLISTED_KEYS.id:
             return False
         subject, branch, incarnation = _unscoped(row.subject)

@@ -1,4 +1,20 @@
-"""Which datacenters dial each other, and through which they go otherwise (ADR 45)."""
+"""Says which datacenters dial each other directly, and through which they go otherwise (ADR 45).
+
+By default, the gateways of all datacenters reach each other. Many networks do not allow that, and with many
+sites it costs too much. So an operator can name *relays*, whose gateways forward the traffic of others, and
+*spokes*, which have links only to relays. A relay is never a spoke, and there are no spokes without a relay.
+
+With the relays `r1` and `r2` in this order, the spokes `s1` and `s2`, and the ordinary `a` and `b`:
+
+    from    to    direct link    next hops, the preferred first
+    a       b     yes            b, r1, r2
+    s1      r2    yes            r2, r1
+    r1      s1    yes            s1, r2
+    s1      a     no             r1, r2
+    s1      s2    no             r1, r2
+
+Links are symmetric. Relays also serve as detours for a direct link that has failed.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +32,7 @@ RELAYS_MAX = 8
 
 
 class Topology(Struct, frozen=True, order=True):
-    """The default is a full mesh without detours. The greater of two copies wins."""
+    """The relays and the spokes. Of two copies, the later version wins. The default is a full mesh."""
 
     version: int = 0
     """It grows with each change, and is at least the Unix time of an operator's change in seconds."""
@@ -26,7 +42,11 @@ class Topology(Struct, frozen=True, order=True):
     """Sorted, and disjoint from `relays`. It is empty if there are no relays."""
 
     def changed(self, relays: Iterable[str], spokes: Iterable[str], now_s: int = 0) -> Topology:
-        """Returns the next version, or this one if nothing changes."""
+        """Returns the topology with these relays and spokes, or this one if that changes nothing.
+
+        A name in both lists becomes a relay, and all spokes are dropped if there is no relay. The new version
+        is the old one plus 1, or `now_s` if that is higher.
+        """
         ordered = tuple(dict.fromkeys(relays))
         declared = tuple(sorted(set(spokes).difference(ordered))) if ordered else ()
         if (ordered, declared) == (self.relays, self.spokes):
@@ -50,12 +70,17 @@ class Topology(Struct, frozen=True, order=True):
         return *direct, *(name for name in self.relays if name not in (source, destination))
 
     def applies(self, source: str, destination: str, *, runs_consul: bool) -> bool:
-        """Returns False if `destination` runs Consul, unless it is a relay or either end is a spoke."""
+        """Returns True if `source` routes to `destination` by `next_hops`, and False if it just dials it.
+
+        `runs_consul` says whether the destination runs Consul, whose gateways do not answer our health
+        checks. Such a datacenter is dialled directly, unless it is a relay or a spoke, or the source is a
+        spoke.
+        """
         has_role = destination in self.relays or destination in self.spokes
         return has_role or source in self.spokes or not runs_consul
 
     def cut_off(self, lost: Collection[str]) -> tuple[str, ...]:
-        """Returns the spokes that reach nobody without these datacenters."""
+        """Returns the remaining spokes if all relays are among the `lost` datacenters, and otherwise none."""
         has_relay = any(name not in lost for name in self.relays)
         return () if has_relay else tuple(name for name in self.spokes if name not in lost)
 

@@ -1,6 +1,17 @@
-"""Leaves the branches with which a branch has no calls out of its view of the record (ADR 80).
+"""Removes the branches with which a branch has no calls from its view of the membership record (ADR 80).
 
-This saves work, and keeps no secret. An omitted branch has no key or root there, so it is refused.
+This saves work in a large fleet, and keeps no secret. `federation.membership.interests` decides which
+branches are unrelated. A branch refuses the servers and the calls of an omitted one, because it has no key or
+root of it.
+
+A branch's *mark* is its entry in `Roles.confined`, which says that it is not trusted. Its servers and signers
+would pass for those of a full member without the mark. So a view has those rows only together with the mark.
+
+Endorsements are copies of the roles and the signers that the primary has signed. They name all branches, and
+cannot be shortened without breaking the signature. So servers compare unsigned *excerpts* that lack the
+unknown branches, and send the whole endorsement only if the excerpts differ. For example, when `shop9` joins,
+the excerpt for `shop1` stays the same, and nothing is sent to `shop1`. If a later change does send the
+endorsement, `shop1` verifies it, and drops what it says about `shop9`.
 """
 
 from __future__ import annotations
@@ -19,7 +30,11 @@ from proconsul.domain.federation.roles import ROLES, Roles, holder_name
 
 
 def omissible(roles: Roles) -> frozenset[str]:
-    """Returns the branches that others need not know. Everybody learns of a removal or a confinement."""
+    """Returns the branches that may be left out of other branches' views.
+
+    Everybody has to know a branch that was ever removed, even if it was invited again, and one that was a
+    primary or another full member before it was confined. Others may still trust its earlier keys.
+    """
     names = roles.branches.difference(roles.removals, roles.primaries)
     if not roles.cutoffs:
         return names
@@ -27,13 +42,13 @@ def omissible(roles: Roles) -> frozenset[str]:
 
 
 def known_datacenters(record: Membership) -> frozenset[str]:
-    """Returns the datacenters of which a copy has a mark, a gateway, a server or a signer."""
+    """Returns the datacenters of which a copy has a mark, gateways, a server or a signer."""
     owners = (row.datacenter for rows in (record.servers(), record.trust.signers) for row in rows)
     return frozenset((*(record.roles.confined or ()), *record.datacenters, *owners))
 
 
 def without_branches(record: Membership, names: Set[str]) -> Membership:
-    """Returns the record without the marks of these branches, and without the rows that need the marks."""
+    """Returns the record without the marks, signers, gateways and machines of these branches."""
     if not names:
         return record
     return replace(
@@ -46,7 +61,11 @@ def without_branches(record: Membership, names: Set[str]) -> Membership:
 
 
 def without_unknown_branches(record: Membership, updates: Membership, here: str) -> Membership:
-    """Returns what the branch `here` keeps of verified endorsements, which name all branches."""
+    """Returns the `updates` from verified endorsements, without the branches that `here` need not know.
+
+    An `omissible` branch stays if it is `here` itself, if `record` knows it already, or if the updates also
+    bring its gateways or one of its machines.
+    """
     needed = {here, *updates.datacenters, *(row.datacenter for row in updates.machines.values())}
     return without_branches(updates, omissible(updates.roles) - known_datacenters(record) - needed)
 
@@ -65,10 +84,7 @@ def roles_without(roles: Roles, names: Set[str]) -> Roles:
 
 
 def with_excerpts(view: Membership) -> Membership:
-    """Returns a view in which unsigned excerpts replace the endorsements that name unknown branches.
-
-    Servers compare the excerpts, so a branch gets a new endorsement only if its part has changed.
-    """
+    """Returns a view in which unsigned excerpts replace the endorsements that name unknown branches."""
     excerpts = {key: _excerpt(row, view.roles) for key, row in view.endorsements.items()}
     return view if excerpts == view.endorsements else replace(view, endorsements=excerpts)
 
@@ -80,6 +96,11 @@ def with_signatures(rows: Mapping[str, str], record: Membership) -> dict[str, st
 
 
 def _excerpt(row: Endorsement, known: Roles) -> Endorsement:
+    """Returns an endorsement without its signature and without the omissible branches that `known` lacks.
+
+    It returns the endorsement itself if there is no such branch. A service name that was ever withdrawn from
+    a branch stays in the excerpt, so that honest branches can report the withdrawal if the primary is lost.
+    """
     rows = row.rows or {}
     roles = _decode_roles(rows.get(ROLES.key(), "{}"))
     if not (unknown := omissible(roles).difference(known.confined or ())):

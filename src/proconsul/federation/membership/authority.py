@@ -1,6 +1,13 @@
-"""Decides which servers may exchange the membership record, and which of their rows are accepted.
+"""Decides which servers may exchange the membership record, and which of their rows are accepted (ADR 38).
 
-The rules take values and change nothing. `gate` applies their results.
+The record says which machines belong to the federation, and any server passes its copy to any other. If all
+rows were believed, one stolen server of a secondary could add machines to every datacenter unnoticed. So a
+row that admits a machine of another datacenter has to come from a primary, or carry a primary's signature. A
+row that only takes access away needs no proof, so that revocations spread even without the primary.
+
+Below, "a primary" is the present one, or a former one that has been neither removed nor confined since. A
+former one counts because it may have enrolled machines during a split. The rules take values and change
+nothing. `gate` applies their results.
 """
 
 from __future__ import annotations
@@ -28,11 +35,19 @@ def check_server_name(policy: TrustPolicy, peer: PeerInfo, datacenter: str) -> N
 def proven_updates(
     record: Membership, policy: TrustPolicy, peer: PeerInfo, hello: Hello
 ) -> Membership:
-    """Returns the updates that an unknown server has proved with its hello.
+    """Returns the rows that a server which we do not know has proved with the first message of an exchange.
 
-    Its row may be from a primary whose promotion has not arrived here. It then counts only together with
-    that promotion, so that no secondary's signer lists a machine unnoticed. Anybody can replay the rows of
-    others, so they prove no promotion. A branch proves one only by the new primary's endorsement.
+    The server shows its own row of the record, which counts if a primary has signed it. That may be a new
+    primary whose promotion has not arrived here. We then accept the row and the promotion together or not at
+    all, so that a secondary cannot list a machine without also taking the primary's role for all to see:
+
+        the server shows                                            we accept
+        rows that a known primary has signed                        those rows
+        a later promotion, and its own row from that new primary    both, if it is an active server
+        a later promotion, and only the rows of other machines      neither, since anybody can replay rows
+
+    A server of a branch also needs the new primary's endorsement, which is a signed copy of the roles. A
+    promotion that `Roles.is_void` rejects proves nothing.
     """
     from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
 
@@ -62,14 +77,25 @@ def proven_updates(
 def authorized_updates(
     record: Membership, policy: TrustPolicy, sender: str, updates: Membership
 ) -> Membership:
-    """Returns the updates that an authenticated server of the datacenter `sender` may report.
+    """Returns those of the `updates` that an authenticated server of the datacenter `sender` may report.
 
-    The servers of this datacenter and of primaries are trusted. That includes a former one, which may have
-    acted during a split. Any other speaks for its own machines and signers, and needs a primary's signature
-    for the rest. Revocations, tombstones and new tokens' hashes grant nothing, and always count. So do grants
-    of service names and the mesh's roots, which every server could also change with its replication token.
-    A generation needs the signature of its own datacenter from every sender, which `well_formed` checks.
-    None of this applies to a branch, whose rows pass `branch_border` instead.
+    The first matching row decides:
+
+        situation                                       accepted
+        the sender is a branch, and not our own         nothing, since `branch_border` handles its rows
+        the agents' CA is not the managed one           only the rows with the gateways of datacenters
+        the sender is a primary or our own datacenter   everything
+        the sender is any other full member             see below
+
+    Such a secondary is believed about its own machines, unless they claim a later incarnation than we know,
+    and about its own signers. Other machines, other signers and the roots of the agents' CA need a primary's
+    signature. The hash of a token is accepted only if we have no row for it yet. A generation is accepted
+    only once its server is listed, and `well_formed` checks its signature for every sender.
+
+    The caller has removed the roles from the updates, since `federation.primary.authority` decides about
+    those. All other rows are accepted as they are. Revocations and tombstones grant nothing. Grants of
+    service names and the mesh's roots do, but every server could also change those with its replication
+    token.
     """
     if record.roles.is_other_branch(sender, here=policy.datacenter):
         return Membership()

@@ -1,6 +1,20 @@
-"""Recognises the changes of the record that only introduce branches, so that others can wait (ADR 80).
+"""Recognises the changes of the membership record that only introduce branches (ADR 80).
 
-The rules are an allow-list. Anything that could end a permission or a route is sent without delay.
+A joining branch changes the record about nine times. Sending each change to every other branch is expensive
+in a large fleet, so such changes wait, and travel to the other branches in one batch. A change that could end
+a permission or a route must never wait. The rules are therefore an allow-list:
+
+    the change                                                        it may wait
+    adds a branch under a name that was never used                    yes
+    adds a machine under a new name, a grant or a signer to a branch  yes
+    publishes the gateways of a branch that had no working one        yes
+    changes the gateways of a branch that had a working one           no
+    revokes, replaces or withdraws anything                           no
+    turns a full member into a branch                                 no
+    adds a machine, a signer or gateways to a full member             no
+    changes the primary, the relays or the roots of the agents' CA    no
+
+A change with several parts may wait only if each part may.
 """
 
 from __future__ import annotations
@@ -18,7 +32,7 @@ from proconsul.util.errors import ProconsulError
 
 
 def introduced_branches(before: Membership, after: Membership) -> set[str] | None:
-    """Returns the branches that get rows from a change, or None if the change does anything else."""
+    """Returns the branches that a change adds or adds rows to, or None if the change must not wait."""
     new = after.since(before)
     checked_below = {
         name: getattr(before, name) for name in ("roles", "trust", "endorsements", "branch_roots")
@@ -44,6 +58,7 @@ def introduced_branches(before: Membership, after: Membership) -> set[str] | Non
 
 
 def _founded(before: Membership, after: Membership) -> frozenset[str]:
+    """Returns the datacenters that are branches after the change, and were none before."""
     return after.roles.branches - before.roles.branches
 
 
@@ -64,6 +79,7 @@ def _only_adds_branches(before: Membership, after: Membership) -> bool:
 
 
 def _without(roles: Roles, names: frozenset[str]) -> Roles:
+    """Returns the roles without anything about these branches, and without the topology's version."""
     declared = (roles.reachabilities or {}).items()
     topology = roles.topology
     spokes = tuple(name for name in topology.spokes if name not in names)
@@ -76,6 +92,7 @@ def _without(roles: Roles, names: frozenset[str]) -> Roles:
 
 
 def _only_endorses_branches(record: Membership, row: Endorsement) -> bool:
+    """Returns True if an endorsement only adds branches or their signers to the version that we have."""
     if (known := record.endorsements.get(row.id)) is None:
         return False
     try:

@@ -1,7 +1,23 @@
 """Finds out which branches have to know each other (ADR 80).
 
-An intention does not name the datacenter of its destination, so only a branch knows who may call it. It
-reports that in each membership exchange. Nothing is stored, and a report grants no permission.
+If every branch had the rows of all others, each new branch would cost work in all of them. But a full member
+cannot tell which branches call each other, because an intention does not name the datacenter of its
+destination. So each branch reports its *interest* whenever it exchanges the membership record. That has the
+*related* datacenters, which it calls or which may call it, and the *known* ones, of which it has any row.
+
+A full member leaves another branch out of a view only if neither of the two needs the other. A branch that
+knows another one goes on getting its rows, so that it never misses a revocation:
+
+    the latest reports                         shop1 gets the rows of shop2
+    shop1 names shop2 as related               yes
+    shop2 names shop1 as related               yes
+    either names all branches as related       yes
+    shop1 names shop2 as known                 yes
+    only shop2 names shop1 as known            no
+    neither names the other                    no
+
+A branch whose exchange has no report counts as related to all. Reports are only in memory, and grant no
+permission. A branch that lies learns of more branches, but can call none of them because of that.
 """
 
 from __future__ import annotations
@@ -27,7 +43,7 @@ _EVERYBODY = Interest(related=(ALL_BRANCHES,))
 
 
 class Interests:
-    """A branch's own interest, or in a full member the latest report of each branch."""
+    """Keeps a branch's own interest. In a full member, it keeps the latest report of each branch."""
 
     def __init__(
         self, context: ServerContext, on_change: Callable[[set[str] | None], None]
@@ -48,7 +64,12 @@ class Interests:
         return Interest(self._related, tuple(sorted(known)[:NAMES_MAX]))
 
     def note(self, branch: str, interest: Interest | None) -> None:
-        """Keeps the report of an authenticated branch. Without one, it gets the revocations of all others."""
+        """Stores the report of an authenticated branch, in place of its previous one.
+
+        An `interest` of None, as from an older release, counts as related to all branches. If the report
+        names further branches as related, exchanges begin with the sender, and with those of them that do not
+        know it.
+        """
         interest = interest or _EVERYBODY
         branches = self._context.membership.roles.branches
         wanted = frozenset(_bounded(interest.related))
@@ -60,7 +81,11 @@ class Interests:
             self._on_change({branch, *unaware})
 
     def unrelated_to(self, record: Membership, branch: str) -> frozenset[str]:
-        """Returns the branches that we leave out of a branch's view. A branch leaves out none."""
+        """Returns the branches that we leave out of the view of `branch`.
+
+        If we are a branch ourselves, we leave out none. A branch that was ever removed, or was ever a full
+        member, is never left out.
+        """
         wanted = self._wanted.get(branch, frozenset())
         if self._context.is_branch or ALL_BRANCHES in wanted:
             return frozenset()
@@ -92,9 +117,12 @@ class Interests:
 
 
 def related_datacenters(services: list[c.NodeService], intentions: Iterable[Intention]) -> set[str]:
-    """Returns the datacenters that the upstreams of these services name, and those that may call one.
+    """Returns the datacenters with which a branch may have calls, given its own services and all intentions.
 
-    The result may include `ALL_BRANCHES`. A terminating gateway counts as an instance of every service.
+    These are the datacenters that its proxies' upstreams name, and the source datacenters of the intentions
+    for its services or for `*`. An intention that denies everything, or has no source datacenter, adds
+    nothing. A terminating gateway counts as an instance of every service. The result may include
+    `ALL_BRANCHES`.
     """
     names = {go_lower(name) for row in services for name in (row.service, c.mesh_name(row))}
     names.add(WILDCARD)
@@ -110,5 +138,6 @@ def related_datacenters(services: list[c.NodeService], intentions: Iterable[Inte
 
 
 def _bounded(names: tuple[str, ...]) -> tuple[str, ...]:
+    """Returns the names, or the name for all branches if the list is too long for a report."""
     fits = len(names) <= NAMES_MAX and sum(map(len, names)) <= RELATED_CHARS_MAX
     return names if fits else _EVERYBODY.related

@@ -1,7 +1,16 @@
-"""Decides which datacenters a server calls, and which changes it passes on without delay (ADR 67).
+"""Decides with which datacenters a server exchanges the membership record, and how quickly (ADR 67).
+
+Connections between all pairs of datacenters would grow with the square of their number. So a server keeps
+connections only to its *partners*, which follow the topology. A *hub* is the primary or a relay, and a
+*spoke* has links only to relays. A revocation must reach everybody even while all hubs are down, so the
+others then meet at *substitutes*. `choose_partners` has these rules.
+
+A leader also makes *visits*, which are single exchanges with datacenters that are not its partners. It visits
+all of them if a change of its own reaches some partner but not the primary, and a random one every hour. A
+recovery from a snapshot calls all datacenters until it is confirmed. A branch never calls another branch.
 
 Enrolments travel along a tree with the primary at its root, and heartbeats repair what the tree misses, as in
-Plumtree (Leitão et al., 2007). All other changes are flooded.
+Plumtree (Leitão et al., 2007). All other changes are flooded, and `is_urgent` tells the two apart.
 """
 
 from __future__ import annotations
@@ -39,8 +48,20 @@ def choose_partners(
 ) -> set[str]:
     """Returns those of the `others` to which the datacenter `here` keeps a connection.
 
-    These are the primary and the neighbours in the topology. A relay's gateways also work without its
-    servers. So if neither the primary nor a relay responds, all meet at the first datacenters of one order.
+        `here` is                                 its partners
+        the primary or a relay                    all others
+        in a federation without spokes            all others
+        a spoke                                   the primary and the relays
+        any other datacenter                      the primary, the relays, and all that are not spokes
+
+    If the primary and all relays are `unreachable`, the last two rows keep their partners and add
+    substitutes. That works because a relay's gateways forward without its servers. All datacenters sort the
+    candidates alike, so that they meet: full members before branches, then those that are always online
+    before the often offline ones, then others before spokes, and then by name. Candidates are added in that
+    order, including unreachable ones, until two are not unreachable or eight were tried.
+
+    For example, the spoke `c` has lost its only hub `dc1`, and the other spokes are `a`, `b`, `d` and `e`. If
+    `a` is unreachable too, its partners are `dc1`, `a`, `b` and `d`.
     """
     topology = roles.topology
     spokes = frozenset(topology.spokes)
@@ -65,7 +86,12 @@ def choose_partners(
 
 
 def is_urgent(before: Membership, after: Membership) -> bool:
-    """Returns False if a change has only declarations, or new machines, tokens and grants."""
+    """Returns True if every server has to pass a change on immediately.
+
+    A change is not urgent if it has nothing but declarations of services, hashes of tokens, machines that
+    were not listed before, and grants that are in force. Anything else is urgent, such as a revocation, a
+    withdrawn grant, new gateways, or a changed row of a listed machine.
+    """
     changes = after.since(before)
     return (
         replace(changes, machines={}, tokens={}, grants={}, declarations={}) != Membership()
@@ -88,14 +114,19 @@ class PartnerSelection:
         """The time of our last change for which no visits were planned."""
 
     def note_own_change(self) -> None:
-        """Makes this leader visit all datacenters, unless the change reaches the primary.
+        """Notes a change by this leader, which then visits all datacenters if the primary misses it.
 
-        They accept some rows only from their owner and from the primary.
+        Datacenters accept some rows only from their owner or from the primary, so no third one can pass them
+        on.
         """
         self._own_change_at = asyncio.get_running_loop().time()
 
     def partners(self, links: Mapping[str, PartnerLink]) -> set[Destination]:
-        """Returns the servers to call now. `links` are the present ones to other datacenters."""
+        """Returns the servers to call now. `links` are the present links to other datacenters.
+
+        The leader calls other datacenters, and a follower calls only its leader. A server without a leader
+        that has this protocol calls the local servers and other datacenters, but only with the managed CA.
+        """
         if self._context.is_leader:
             return self._remote_partners(links)
         identity = self._context.config.identity
@@ -166,7 +197,7 @@ class PartnerSelection:
         return names - {context.datacenter}
 
     def _destination(self, name: str) -> Destination | None:
-        """Returns None unless the datacenter is known to have this protocol."""
+        """Returns how to call a datacenter, or None unless it is known to exchange the record."""
         config = self._context.config
         record = self._context.membership.current
         known = self._router.candidates(name)

@@ -1,4 +1,21 @@
-"""Merges the membership record into a snapshot before it is restored, so that the record is never rewound."""
+"""Merges the membership record into a snapshot before it is restored (ADR 38, rule 3).
+
+A snapshot has an old copy of the record. Restoring that would admit the machines that were revoked since, and
+lock out those that were enrolled since. So the leader adds its present copy and its CA for agents to the
+snapshot's state, before Raft sees that state. A restore therefore never rewinds the record.
+
+    the snapshot is                    the record and the agents' CA afterwards
+    of this federation                 the merge of both copies, without the snapshot's generations
+    of another federation              only ours, and a warning is logged
+
+A snapshot is of this federation if its CA shares a root with ours, if it lists a machine that we list or have
+pruned, or if it has our `Fingerprint`. Any snapshot counts as ours while we know no root of the agents' CA.
+
+In both cases, the record's gateways replace older or missing federation states in the snapshot, and the
+states of removed datacenters are deleted. For example, a snapshot from Monday lists the machine `a`. On
+Tuesday, `a` is revoked and `b` is enrolled. After a restore on Wednesday, `a` is still revoked and `b` is
+still listed.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +47,10 @@ log = logging.getLogger("proconsul.federation")
 
 
 def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | None:
-    """Returns a function that yields the commands for a snapshot's state, or None if none are needed.
+    """Returns a function that yields the commands to apply to a snapshot's state, or None if none are needed.
 
-    That function does not touch the server, so a thread may run it.
+    None are needed if our record is empty, or if it is kept only in memory because a server of Consul is in
+    Raft. The returned function does not touch the server, so a thread may run it.
     """
     membership = context.membership
     store = context.store
@@ -57,7 +75,11 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
 def _recovering(
     datacenter: str, record: Membership, now_ns: int, restored: Store
 ) -> Iterator[bytes]:
-    """An empty primary has heard from nobody, so it awaits the other copies and seeks its agents (ADR 40)."""
+    """Yields the commands for a primary that has lost its state, and restores a snapshot (ADR 40).
+
+    Its record may be as old as the snapshot. So it also stores which datacenters it has to hear from, and at
+    which addresses it has to look for its agents. Both lists come from the snapshot.
+    """
     yield from merging_commands(record, None, Fingerprint(), restored)
     others = {state.datacenter for state in restored.federation.all().value} - {datacenter}
     nodes = map(restored.catalog.node_row, sorted(restored.catalog.nodes_with_check(SERF_CHECK_ID)))
@@ -69,7 +91,10 @@ def _recovering(
 def merging_commands(
     record: Membership, ca: AgentCaState | None, fingerprint: Fingerprint, restored: Store
 ) -> Iterator[bytes]:
-    """Yields the commands that merge the record and the CA of the federation `fingerprint` into a state."""
+    """Yields the commands that merge our `record` and `ca` into the state `restored`.
+
+    `fingerprint` identifies our federation.
+    """
     stored = restored.metadata.with_prefix(KEY_PREFIXES)
     their_record = Membership.decode(stored)
     check_snapshot(their_record, restored.metadata.all(AGENTS).value)
@@ -100,7 +125,11 @@ def merging_commands(
 
 
 def metadata_commands(rows: dict[str, str], restored: Store) -> Iterator[bytes]:
-    """Yields the commands that write rows of the system metadata. An empty value deletes its row."""
+    """Yields the commands that write rows of the system metadata. An empty value deletes its row.
+
+    A row that already has its value is skipped, except for an existing CA for agents, which is always
+    written.
+    """
     for key, value in rows.items():
         # A new index of the CA makes all agents check in, since their confirmations were rewound.
         if restored.metadata.row(key).value != value or (value and key == AGENT_CA.key()):

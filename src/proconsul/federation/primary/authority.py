@@ -1,5 +1,24 @@
 """Decides which promotions and removals another datacenter may report (ADR 22).
 
+Datacenters tell each other their `Roles`: which one is the primary, and which were removed. A new primary
+must be able to depose an old one that way. But a removed datacenter must not take over or readmit itself, and
+an unrelated federation in the same WAN pool must have no say. The first matching row decides:
+
+    the sender                                                    result
+    is our own datacenter                                         its roles
+    is removed, or is of another federation                       None: it is no member
+    is a branch                                                   empty roles, which change nothing
+    reports a promotion that `Roles.is_void` rejects              None, and an error is logged
+    is our primary, or reports that it is removed itself          its roles
+    is any other full member                                      its roles, without its own count of removals
+
+The last row keeps a secondary from undoing its removal through a datacenter that has not heard of it yet. It
+may still report the removal or the readmission of others.
+
+If the sender follows a later promotion than we know, our present primary is also added to the former
+primaries in the result. That deposes a primary which was set by editing files, and which the promotion could
+not name.
+
 The rules take values and change nothing. `exchange` applies their results.
 """
 
@@ -57,7 +76,10 @@ def authorized_roles(
 def _is_same_federation(
     ours: Roles, policy: TrustPolicy, fingerprint: Fingerprint, theirs: RolesResponse
 ) -> bool:
-    """Compares primaries and fingerprints. Datacenters in one WAN pool may each be their own primary."""
+    """Returns True if both sides have a present or former primary in common, or else the same fingerprint.
+
+    Sharing a WAN pool proves nothing, because each datacenter in it may be its own primary.
+    """
     if {policy.primary_datacenter, *ours.primaries} & {theirs.primary, *theirs.roles.primaries}:
         return True
     other = Fingerprint(theirs.cluster_id, acls_created_ns=theirs.acls_created_ns)
