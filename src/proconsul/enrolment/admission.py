@@ -1,4 +1,20 @@
-"""Decides which role an invitation gives to its datacenter. The rules take values and change nothing."""
+"""Decides which role an invitation gives to its datacenter. The rules take values and change nothing.
+
+A *full member* gets the federation's secrets, and a *branch* can harm only itself (ADR 61). A mistake cannot
+be taken back: a full member has seen the secrets, and a branch's machines may already be stolen. So an
+invitation never changes the trust in a datacenter that has machines:
+
+    the datacenter is                 no flag          `-branch`    `-full`
+    new                               a full member    a branch     a full member
+    a full member with machines       unchanged        refused      unchanged
+    a branch                          unchanged        unchanged    refused
+    a removed full member             a full member    a branch     a full member
+    a removed branch                  a branch         a branch     a full member
+
+Both flags together are refused, and so is `-branch` for the primary. A removed datacenter returns as a new
+incarnation, to which its old machines do not belong. Before these rules, `check_trust` demands one of the two
+flags wherever a typo could make a full member by accident.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +28,9 @@ from proconsul.domain.federation.roles import Roles
 
 
 def is_new(record: Membership, site: Site) -> bool:
-    """Returns True if a datacenter was removed, or has neither started nor got a machine.
+    """Returns True if a datacenter was removed, or has neither started nor got an active machine.
 
-    An earlier invitation does not count, because it may have had the same typo.
+    An earlier invitation for the name does not count, because it may have had the same typo.
     """
     name = site.datacenter
     return name in record.roles.removed or not (site.has_started or record.members(name))
@@ -23,7 +39,12 @@ def is_new(record: Membership, site: Site) -> bool:
 def check_trust(record: Membership, request: InviteRequest, site: Site) -> None:
     """Raises `TrustRequiredError` if a site that may be meant as a branch would become a full member.
 
-    Removed branches count, since an operator removes a stolen one just before inviting its successor.
+    That is the case if the request has neither `-branch` nor `-full`, its datacenter `is_new` and is neither
+    a present nor a removed branch, and one of these holds:
+
+    - The federation has a branch. A removed one counts, since an operator removes a stolen branch just before
+      inviting its successor.
+    - The request has `-outbound-only` or `-often-offline`, which are typical of branches.
     """
     roles = record.roles
     name = request.target
@@ -48,14 +69,19 @@ def suggest_names(record: Membership, name: str) -> str:
 
 
 def adds_branch(roles: Roles, request: InviteRequest) -> bool:
-    """Returns True if the invitation makes a branch. A removed branch returns as one by default."""
+    """Returns True if the invitation makes a branch of a datacenter that is none now, or is a removed one."""
     name = request.target
     is_wanted = request.branch or (roles.is_branch(name) and not request.full)
     return is_wanted and name not in roles.branches
 
 
 def admitting_roles(record: Membership, request: InviteRequest, primary: str, now_s: int) -> Roles:
-    """Returns the roles after an invitation. Raises `DomainError` for a role that it cannot give."""
+    """Returns the roles after an invitation. Raises `DomainError` for a role that it cannot give.
+
+    A new branch or an outbound-only site becomes a spoke. If there is no relay yet, the primary becomes one.
+    `-spoke` alone does not name a relay, so it is refused without relays, and for a relay itself. An
+    invitation can declare a site as outbound-only or often offline, but never takes such a declaration back.
+    """
     name = request.target
     roles = _admitted(record, request, primary, now_s)
     if request.outbound_only:
@@ -103,7 +129,10 @@ def _admitted(record: Membership, request: InviteRequest, primary: str, now_s: i
 
 
 def with_relayed_branch(roles: Roles, name: str, primary: str, now_s: int) -> Roles:
-    """Returns the roles in which a datacenter is a branch. Without other relays, the primary is one."""
+    """Returns the roles in which a datacenter is a branch and a spoke.
+
+    If there is no relay yet, the primary becomes one.
+    """
     old = roles.topology
     new = old.changed(old.relays or [primary], (*old.spokes, name), now_s)
     return roles.with_branch(name).with_topology(new)

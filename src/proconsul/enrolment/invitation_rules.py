@@ -1,4 +1,19 @@
-"""Decides whether an invitation admits a machine (ADR 20). The rules take values and change nothing."""
+"""Decides whether an invitation admits a machine (ADR 20). The rules take values and change nothing.
+
+An invitation is stored in Raft, where a restore can rewind its revocation and its uses. The membership record
+is never rewound, so these rules also read it. No restore can therefore reopen an invitation that is revoked
+or used up.
+
+An invitation admits `uses_max` machines. A use belongs to a pair of a node name and a key, and stays spent
+when that machine is revoked or pruned. A machine that has lost the response may ask again. With `uses_max` of
+1, after the machine `a` with the key `k1` has joined:
+
+    applicant                              result
+    `a` with `k1`                          passes `check_uses`, since the use is its own
+    `a` with another key                   refused: the invitation is used up
+    `b` with any key                       refused: the invitation is used up
+    `a` with `k1`, for other roles         refused by `check_reuse`, since that needs a further use
+"""
 
 from __future__ import annotations
 
@@ -36,7 +51,15 @@ def find_invalidity(
 ) -> Invalidity | None:
     """Returns why an invitation admits nobody, or None. It does not count the uses.
 
-    `pins` are the hashes of the trusted roots. They are read last.
+    `pins` are the hashes of the trusted roots of the agents' CA, and are read last. The first matching row
+    decides:
+
+        situation                                                            status
+        its datacenter was removed since, even if the name has returned      revoked
+        it is revoked, in Raft or in the membership record                   revoked
+        `now_ns` has reached its time of expiry                              expired
+        the primary has changed since it was created                         void
+        none of the roots that it names is among the `pins`                  void
     """
     datacenter = invitation.datacenter
     if not record.roles.admits(datacenter, invitation.incarnation):
@@ -60,7 +83,11 @@ def format_expiry(invitation: inv.Invitation) -> str:
 
 
 def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, str]]:
-    """Returns the names and keys of the machines that have used it, including revoked and pruned ones."""
+    """Returns the names and keys of the machines that have spent a use, including revoked and pruned ones.
+
+    It combines the uses in the invitation with those in the record, where a machine has joined or changed its
+    roles with it. A pruned machine has the name "(pruned)", and its tombstone in place of a key.
+    """
     planned = {row.accessor_id for row in invitation.uses}
     spent = lookup(record.revocations, by_kind, Revoked.INVITATION)
     candidates = lookup(record.machines, by_invitation, invitation.id)
@@ -89,13 +116,17 @@ def users_of(record: Membership, invitation: inv.Invitation) -> list[tuple[str, 
 
 
 def granted_by(record: Membership, invitation: inv.Invitation) -> tuple[str, ...]:
-    """Returns the sorted service names that a machine gets if it joins now."""
+    """Returns the sorted service names that a machine gets if it joins now.
+
+    These are the invitation's own, and those of the machine that it replaces, unless they were withdrawn
+    since.
+    """
     carried = carried_grants(record, invitation.replaces) if invitation.replaces else ()
     return tuple(sorted({*invitation.services, *carried}))
 
 
 def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collection[str]) -> None:
-    """Raises `EnrolmentRefusedError` for a role that is neither permitted nor `held` already."""
+    """Raises `EnrolmentRefusedError` for a role that is neither in the invitation nor `held` already."""
     for role in roles:
         if role not in (*invitation.roles, *held):
             raise EnrolmentRefusedError(
@@ -107,7 +138,12 @@ def check_roles(invitation: inv.Invitation, roles: Collection[str], held: Collec
 def check_branch(
     roles: Roles, invitation: inv.Invitation, applicant: Applicant, sender: str
 ) -> None:
-    """Raises `EnrolmentRefusedError` for what a branch or spoke cannot get. `sender` is a branch, or ""."""
+    """Raises `EnrolmentRefusedError` for a request that is unsafe or impossible for this kind of datacenter.
+
+    `sender` is the branch through which the request has come, or "" for a full member. A branch may pass on
+    only the invitations for itself, since it could use any other one. A Kubernetes cluster, whose applicant
+    asks for a `cluster_token`, can be neither a branch nor outbound-only.
+    """
     name = invitation.datacenter
     if sender not in ("", name):
         raise EnrolmentRefusedError(
@@ -133,6 +169,10 @@ def check_uses(record: Membership, invitation: inv.Invitation, node: str, key_id
 
 
 def check_reuse(record: Membership, invitation: inv.Invitation, machine: ListedMachine) -> None:
-    """Raises `EnrolmentRefusedError` if a machine wants other roles from its spent invitation."""
+    """Raises `EnrolmentRefusedError` if a machine wants other roles from an invitation that is used up.
+
+    The machine's own earlier use counts against it here. Nothing is checked if it has never used the
+    invitation.
+    """
     if invitation.id in record.invitations_of(machine):
         check_uses(record, invitation, "", "")  # as for a new machine

@@ -1,7 +1,16 @@
-"""Decides what a machine takes over from the one that had its name (ADR 87). The rules change nothing.
+"""Decides what a machine takes over from the one that had its name, which is its *predecessor* (ADR 87).
 
-Every successor learns the names of the services, so that it can report what it lacks. It gets their options
-and the grants only from an invitation that names the predecessor, because only that one shows them.
+A replacement for a dead machine should not come back empty and look healthy. Each machine therefore
+*declares* its services, with the options of `services add`, in the membership record. But the predecessor may
+have been stolen, and a thief can declare anything. So a successor gets only the options and grants that an
+operator was shown when creating the invitation:
+
+    the invitation                     names of the services    their options    grants
+    has `-replace` for this machine    yes                      those shown      those shown
+    is any other                       yes                      none             none
+
+The names let the successor report what it lacks. A name that was withdrawn from the predecessor is not passed
+on, even if that happened after the invitation was created. The rules take values and change nothing.
 """
 
 from __future__ import annotations
@@ -32,9 +41,9 @@ def _machines_named(record: Membership, datacenter: str, node: str) -> list[List
 
 
 def remembered(record: Membership, datacenter: str, node: str) -> tuple[ServiceDeclaration, ...]:
-    """Returns the latest declarations under a name, without the names that were withdrawn since.
+    """Returns the latest declarations under a node name, without the services that were withdrawn since.
 
-    A machine that has never declared anything passes those of its predecessor on.
+    If the latest machine has never declared anything, those of the machine before it count, and so on.
     """
     machines = _machines_named(record, datacenter, node)
     for count, machine in enumerate(machines, 1):
@@ -48,13 +57,20 @@ def remembered(record: Membership, datacenter: str, node: str) -> tuple[ServiceD
 
 
 def _is_withdrawn(record: Membership, machines: list[ListedMachine], service: str) -> bool:
-    """Of the machines that were ever granted the name, the first one decides."""
+    """Returns True if a service name is withdrawn from the latest of these machines that was ever granted it.
+
+    `machines` must begin with the latest. If none of them was ever granted the name, it is not withdrawn.
+    """
     grants = (record.grant(row.enrolment_id, service, row.datacenter) for row in machines)
     return next((grant.is_withdrawn for grant in grants if grant.changes), False)
 
 
 def find_predecessor(record: Membership, datacenter: str, node: str) -> Predecessor:
-    """Returns the last machine of a name, with its present grants. Raises `DomainError` if there is none."""
+    """Returns the last machine of a name, with its declarations and its present grants other than `edge`.
+
+    An active machine is preferred, but a revoked one also counts. Raises `DomainError` if the present
+    incarnation of the datacenter lists no machine of that name, or if the datacenter is removed.
+    """
     machines = _machines_named(record, datacenter, node)
     if not machines or datacenter in record.roles.removed:
         names = sorted({row.node for row in record.members(datacenter)})
@@ -79,7 +95,11 @@ def find_predecessor(record: Membership, datacenter: str, node: str) -> Predeces
 
 
 def check_successor(record: Membership, former: Predecessor, node: str, key_id: str) -> None:
-    """Raises `EnrolmentRefusedError` unless this machine ends the predecessor, and no other one."""
+    """Raises `EnrolmentRefusedError` unless the new machine would replace the invitation's predecessor.
+
+    It must have the same node name. No third machine may be active under that name, since the operator has
+    not agreed to replace that one. The new machine itself may be, because it may repeat its request.
+    """
     if node != former.node:
         raise EnrolmentRefusedError(
             f"the invitation replaces {former.node}, and admits no other name: leave -node out"
@@ -97,11 +117,17 @@ def _is_pruned(record: Membership, former: Predecessor) -> bool:
 
 
 def carried_grants(record: Membership, former: Predecessor) -> tuple[str, ...]:
-    """Returns those of an invitation's grants that nobody has withdrawn since."""
+    """Returns those of the grants in an invitation's predecessor that are still in force."""
     return tuple(name for name in former.grants if _is_in_force(record, former, name))
 
 
 def _is_in_force(record: Membership, former: Predecessor, service: str) -> bool:
+    """Returns True unless a name was withdrawn from the predecessor, or from a later machine of its name.
+
+    Pruning a machine also deletes its withdrawals. So nothing is in force if the predecessor was active when
+    the invitation was created, and was pruned since. If it had ended by then, the names in the invitation go
+    on counting.
+    """
     if _is_pruned(record, former) and not former.has_ended:
         return False  # Its withdrawals were pruned with it.
     since = [

@@ -1,4 +1,19 @@
-"""The service names that an operator grants to a machine, and the tokens that follow from them (ADR 41)."""
+"""The service names that an operator grants to a machine, and the tokens that follow from them (ADR 41).
+
+A machine may run a service only while it has a *grant* for that name. Grants are rows of the membership
+record, whose copies are merged in any order, and no restore may undo a withdrawal. So a grant has a counter
+that only grows, and is odd while the name is granted. A merge keeps the higher value of each number.
+
+    step                                     changes    is_active    withdrawals    cutoffs
+    never granted                            0          False        0              0
+    granted                                  1          True         0              0
+    withdrawn with `-keep-connections`       2          False        1              0
+    granted again                            3          True         1              0
+    withdrawn, which closes connections      4          False        2              2
+
+Granting a name that is in force, or withdrawing one that is not, leaves `changes` as it is. If two sides of a
+split change the same grant, the side with more changes wins, even if the other side acted later.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +40,7 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
 class Grant(Struct, frozen=True, order=True, omit_defaults=True):
-    """A row of the membership record. A successor under the machine's name does not inherit it."""
+    """One service name of one enrolment. A successor under the machine's name has another enrolment."""
 
     enrolment_id: str
     service: str
@@ -54,7 +69,11 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
         return self.changes // 2
 
     def withdrawn(self, now_s: int, *, cuts: bool) -> Grant:
-        """Returns the row that withdraws the name. It ends open connections if `cuts` is True."""
+        """Returns the row that withdraws the name at the Unix time `now_s`.
+
+        With `cuts`, open connections are closed, and `cutoffs` becomes the number of withdrawals so far. That
+        also works for a name that is withdrawn already, which keeps the time of its withdrawal if it has one.
+        """
         row = self.switched(is_active=False)
         return replace(
             row,
@@ -63,11 +82,11 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
         )
 
     def switched(self, *, is_active: bool) -> Grant:
-        """Returns the row that grants or withdraws the name."""
+        """Returns the row in which the name is granted or not. It changes only the counter `changes`."""
         return replace(self, changes=self.changes + (is_active != self.is_active))
 
     def scoped(self, scope: str) -> Grant:
-        """Returns the row that counts only for the machines in a `Membership.scope`."""
+        """Returns the row with a branch's prefix, such as `shop7@0:`, which limits it to that branch."""
         return replace(self, enrolment_id=scope + self.enrolment_id)
 
     def merged(self, other: Grant) -> Grant:
@@ -109,7 +128,11 @@ def service_of(kind: str) -> str:
 
 
 def name_problem(service: str) -> Refusal | None:
-    """Returns why a name cannot be granted, or None."""
+    """Returns why a name cannot be granted, or None.
+
+    A name has 1 to 63 lower-case letters, digits and inner dashes. `consul`, `mesh-gateway` and all names
+    that end in `-sidecar-proxy` are reserved. `edge` passes here, and only `check_grantable` refuses it.
+    """
     if not _NAME.fullmatch(service):
         return Refusal("must have 1 to 63 lower-case letters, digits and inner dashes")
     if service in ("consul", "mesh-gateway") or service.endswith(SIDECAR_SUFFIX):
@@ -118,7 +141,10 @@ def name_problem(service: str) -> Refusal | None:
 
 
 def check_grantable(services: Collection[str]) -> None:
-    """Raises `GrantRefusedError` for the edge's name. Grants of earlier releases stay valid (ADR 73)."""
+    """Raises `GrantRefusedError` if a new grant has the name `edge`, which the edge's gateway uses (ADR 73).
+
+    Earlier releases could grant that name. Those grants stay valid, so `name_problem` does not refuse it.
+    """
     if EDGE_SERVICE in services:
         raise GrantRefusedError(
             f"the service name {EDGE_SERVICE} is reserved for `proconsul setup -role edge`: choose another"
@@ -126,7 +152,7 @@ def check_grantable(services: Collection[str]) -> None:
 
 
 def check_names(services: Collection[str]) -> None:
-    """Raises `DomainError` unless one machine may have all these names."""
+    """Raises `DomainError` for more than 64 names, or if one of them has a `name_problem`."""
     if len(services) > SERVICES_MAX:
         raise DomainError(f"a machine may have at most {SERVICES_MAX} service names")
     for service in services:

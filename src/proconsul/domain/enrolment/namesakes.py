@@ -1,7 +1,21 @@
-"""Decides whether instances of one name in several datacenters are one service (ADR 53).
+"""Decides whether the instances of one name in several datacenters are one service (ADR 53).
 
-The choices are stored in the `service-failover` entry that the primary manages for the name. A datacenter
-gets calls by failover only if that entry lists it, so a missed question merges nothing.
+Two sites may each have a service `db`, with different data. Failover between such *namesakes* would send the
+writes for one to the other. So each datacenter chooses with `services add -shared` or `-separate`, and the
+primary stores the choices in the name's `service-failover` entry. A datacenter gets calls by failover only if
+that entry lists it as shared, so a choice that nobody has made merges nothing.
+
+The *holders* of a name are the datacenters in which a machine has added it. A holder without a choice is
+*undecided*. For example, `dc1`, `dc2` and `dc3` all hold `db`:
+
+    command                 shared       separate    undecided
+    `-shared` in dc1        dc1                      dc2, dc3
+    `-separate` in dc2      dc1          dc2         dc3
+    `-shared` in dc3        dc1, dc3     dc2
+    `-separate` in dc1      dc3          dc1, dc2
+
+The entries of earlier releases have no list, and fail over to all datacenters that are not separate. They
+stay that way until the first `-shared`.
 """
 
 from __future__ import annotations
@@ -33,7 +47,7 @@ over, also after that instance is deregistered."""
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """The choices for one name. Its `holders` are the datacenters in which a machine has added it."""
+    """The datacenters that share one service name, and those that keep their service separate."""
 
     shared: frozenset[str] | None
     """None stands for all that are not separate, as in the entries of earlier builds."""
@@ -41,7 +55,10 @@ class Choices:
 
     @classmethod
     def of(cls, entry: ConfigEntry | None) -> Choices | None:
-        """Returns None if there is no entry, or if an operator has written it."""
+        """Returns the choices in an entry, or None unless proconsul manages that entry.
+
+        An entry that an operator has written or edited is not managed, and neither is the one for `*`.
+        """
         if not isinstance(entry, ServiceFailoverConfigEntry) or entry.name == WILDCARD:
             return None
         is_open = entry.mode == NEAREST and not entry.datacenters
@@ -73,14 +90,25 @@ class Choices:
         return bool(self.shared) and not self.covers(datacenter)
 
     def undecided(self, holders: Set[str]) -> set[str]:
-        """Returns the holders that have yet to choose."""
+        """Returns the holders that are listed neither as shared nor as separate.
+
+        If `shared` is None and only one holder is unlisted, it has no namesake to be confused with, and the
+        result is empty.
+        """
         unlisted = {name for name in holders if not self.covers(name)}
         return set() if self.shared is None and len(unlisted) < 2 else unlisted
 
     def sharing(self, datacenter: str, holders: Set[str], by_hand: Set[str]) -> Choices:
-        """Adds a datacenter to the service. Those that have yet to choose stay undecided.
+        """Returns the choices after `-shared` in a datacenter. It becomes shared, and is no longer separate.
 
-        No command runs in the datacenters `by_hand`, so one of them joins if no other can be meant.
+        Other holders that have yet to choose stay undecided. If `shared` was None, the list begins with the
+        holders that were neither undecided nor separate. Nothing changes if the datacenter is a holder and
+        shared already.
+
+        `by_hand` are the datacenters whose instances were registered without `services add`. No command runs
+        there, so they cannot choose. Such a datacenter becomes shared too, but only if it is the only other
+        one that has the name and is not separate. With `by_hand` of `dc2`, `-shared` in `dc1` thus lists
+        both, unless `dc3` also has the name.
         """
         if datacenter in holders and datacenter in (self.shared or ()):
             return self  # Repeating a command must not take in a namesake that has appeared since.
@@ -91,7 +119,7 @@ class Choices:
         return Choices(frozenset({*members, datacenter}) - separate, separate)
 
     def separating(self, datacenter: str) -> Choices:
-        """Takes a datacenter out of the service."""
+        """Returns the choices after `-separate` in a datacenter. It is no longer shared."""
         shared = None if self.shared is None else self.shared - {datacenter}
         return Choices(shared, self.separate | {datacenter})
 

@@ -1,8 +1,20 @@
-"""Which enrolled machine a token belongs to, and how that limits the tokens of its gateway and services.
+"""Finds the enrolled machine to which a token belongs, and limits the token to that machine.
 
-Consul's rules cannot say "this service, but only on this node". The limit therefore follows from the token's
-description whenever the token is resolved. It needs no migration, and so also holds for the tokens of
-earlier releases and of restored snapshots. A description never grants a permission.
+All instances of a service, and all mesh gateways, register under one name. Consul's ACL rules cannot say
+"this service, but only on this node", so one stolen token could change every instance and the service's
+config entries. We add that limit whenever a token is resolved. It follows from the token's description, such
+as `service:db token of enrolled node box1 in dc1`. So it needs no migration, and also holds for the tokens of
+earlier releases and of restored snapshots. A description only restricts, and never grants a permission.
+
+    kind of token     writes only on its own node      gets a leaf certificate for that name
+    `service:db`      `db` and `db-sidecar-proxy`      yes, in its own datacenter
+    `edge`            `edge`                           yes, in its own datacenter
+    `gateway`         `mesh-gateway`                   no
+    any other         it has no such limit             as its policies say
+
+The own node is the one in the description, in any case of letters, and in that datacenter. A write that
+concerns no node, such as that of a config entry, is denied for these names. All other permissions stay as
+they are.
 """
 
 from __future__ import annotations
@@ -53,7 +65,11 @@ class TokenOwner(NamedTuple):
 
 
 def owner_of(token: ACLToken) -> TokenOwner | None:
-    """Returns None unless the token belongs to an enrolled machine. The node's name is in lower case."""
+    """Returns the machine that a token's description names, with the node in lower case, or None.
+
+    The description must begin with `KIND token of enrolled node NODE in DATACENTER`, and more text may follow
+    after a space. A local token needs `local ` before that, and a global token must not have it.
+    """
     if token.local != token.description.startswith(LOCAL_PREFIX):
         return None
     label = _DESCRIPTION.match(token.description.removeprefix(LOCAL_PREFIX))
@@ -66,17 +82,16 @@ def as_local(token: ACLToken) -> ACLToken:
 
 
 def confined_to(token: ACLToken) -> TokenOwner | None:
-    """Returns None unless it is the token of an enrolled machine's gateway, edge or service."""
+    """Returns the owner if the token is that of a gateway, an edge or a service, and otherwise None."""
     owner = owner_of(token)
     return owner if owner and owner.services else None
 
 
 class InstanceAuthorizer(Authorizer):
-    """The permissions of such a token in one datacenter.
+    """The permissions of a gateway's, an edge's or a service's token in one datacenter.
 
-    All instances share one service name. Only `on_node` for the token's own machine may write that service,
-    so the token changes no other instance and no config entry. A gateway's token gets no service's
-    certificate.
+    It denies `service:write` for the owner's `services`, whatever the policies in `granted` say. `on_node`
+    lifts that for the token's own machine.
     """
 
     def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
@@ -87,6 +102,7 @@ class InstanceAuthorizer(Authorizer):
 
     @override
     def on_node(self, node: str) -> Authorizer:
+        """Returns `granted` for the token's own node in its own datacenter, and otherwise itself."""
         is_own = self._owner == (self._owner.kind, go_lower(node), self._datacenter)
         return self._granted if is_own else self
 
@@ -96,6 +112,7 @@ class InstanceAuthorizer(Authorizer):
 
     @override
     def for_certificates(self) -> Authorizer:
+        """Returns the permissions for requesting a leaf. A gateway's stay restricted even on its own node."""
         return self if self._owner.kind == GATEWAY else self.on_own_node()
 
     @override

@@ -1,6 +1,17 @@
-"""Finds the one port that a service has for its host name (ADR 59).
+"""Finds the port that belongs to the host name of a service, such as `api.mesh.consul:8080` (ADR 59).
 
-Instances declare it in their metadata, and a new one inherits it, so a deployment does not change it.
+Applications have this *name port* in their settings, so it must not change when the service is deployed on
+another port. Each instance therefore declares it in the metadata `name-port`, and a new instance inherits it.
+`of_instance` chooses what a new instance declares, and `of_upstream` finds the port for a caller.
+
+Both read catalogs one after the other, and stop at the first in which an instance declares a port. The ports
+on which instances listen count only if no instance declares one. A port is never picked from several, and the
+catalog of a branch other than our own datacenter is never read, because a branch is not trusted.
+
+    the instances that were found                    the ports that count
+    one declares 8080, and one listens on 9090       8080
+    none declares a port, and all listen on 9090     9090
+    one declares 8080, and one declares 8081         8080 and 8081, so the operator has to choose
 """
 
 from __future__ import annotations
@@ -32,14 +43,22 @@ LOOKUP_S = 6.0
 
 
 class _Place(NamedTuple):
+    """A catalog in which to look for a service: that of a datacenter, or the imports from a cluster peer."""
+
     datacenter: str
     peer: str = ""
     is_guess: bool = False
-    """True if calls lead there only if `services add` has just added the service."""
+    """True if no failover to this datacenter is configured, so that its service may be an unrelated one.
+
+    `services add` may just have added the service there, and the entry for its failover may still be on its
+    way. That command always declares a port, so only the instances that declare one count in such a place.
+    """
 
 
 @dataclass(slots=True)
 class _Found:
+    """The ports of one service, the branches that were skipped, and the catalogs that could not be read."""
+
     declared: set[int] = field(default_factory=set)
     listening: set[int] = field(default_factory=set)
     """The ports of the instances themselves, which count only if none declares one."""
@@ -51,6 +70,7 @@ class _Found:
         return self.declared or self.listening
 
     def add(self, declared: int, listening: int) -> None:
+        """Adds the ports of one instance. An instance without a port of its own counts for nothing."""
         if 0 < listening < 1 << 16:
             self.listening.add(listening)
             self.declared |= {declared} - {0}
@@ -104,7 +124,11 @@ class _Catalogs:
         return models.ServiceFailoverConfigEntry.from_raw(entry or {})
 
     def sharing(self, entry: models.ServiceFailoverConfigEntry) -> list[str]:
-        """Returns the other datacenters that may have the shared service. Raises `ApiError`."""
+        """Returns the other datacenters to which the service may fail over. Raises `ApiError`.
+
+        These are the ones that the entry lists, or else all, without those that it calls separate. There are
+        none if the entry has another mode than `nearest`.
+        """
         if entry.mode not in ("", NEAREST):
             return []
         names = entry.datacenters or self.client.catalog.datacenters()
@@ -112,9 +136,19 @@ class _Catalogs:
 
 
 def of_upstream(machine: Installed, upstream: DeclaredUpstream, *, waits: bool) -> int | Refusal:
-    """Returns the port for the upstream's name, or the reason why the operator has to give it.
+    """Returns the port for the upstream's host name, or the reason why the operator has to give it.
 
-    With `waits`, it allows a new registration, intention or peering `APPEAR_S` to take effect.
+    The first matching row decides:
+
+        the lookup has found                       result
+        exactly one port                           that port
+        several ports                              a refusal that lists them
+        no port, but calls lead to a branch        a refusal, since a branch must not choose a port here
+        no port, and a catalog cannot be read      a refusal that names the catalog
+        no port                                    a refusal, since no instance is registered
+
+    With `waits`, it repeats the lookup for up to `APPEAR_S` while it finds neither a port nor a branch. That
+    lets a new registration, intention or peering take effect.
     """
     deadline = time.monotonic() + (APPEAR_S if waits else 0)
     results = _find_upstream(machine, upstream)
@@ -138,7 +172,10 @@ def of_upstream(machine: Installed, upstream: DeclaredUpstream, *, waits: bool) 
 
 
 def _find_upstream(machine: Installed, upstream: DeclaredUpstream) -> list[_Found]:
-    """Other services count only if the upstream has no instance of its own, as after a redirect."""
+    """Looks up the upstream itself. If that has no port, it also looks up the services that get its calls.
+
+    For example, a resolver may redirect `api`, which has no instance, to `api-v2`.
+    """
     catalogs = _Catalogs(machine)
     targets = _targets(catalogs, upstream)
     own = catalogs.find(upstream.name, targets.pop(upstream.name))
@@ -146,7 +183,7 @@ def _find_upstream(machine: Installed, upstream: DeclaredUpstream) -> list[_Foun
 
 
 def _targets(catalogs: _Catalogs, upstream: DeclaredUpstream) -> dict[str, list[_Place]]:
-    """Returns the places of the upstream itself and of those to which its calls lead, by service."""
+    """Returns the places to search, by service: for the upstream, and for the targets of its calls."""
     here = catalogs.here
     own = [_Place(upstream.datacenter.lower() or here, upstream.peer)]
     targets = {upstream.name: own}
@@ -168,9 +205,20 @@ def _targets(catalogs: _Catalogs, upstream: DeclaredUpstream) -> dict[str, list[
 def of_instance(
     machine: Installed, service: Definition, choice: str, requested: int, report: Progress
 ) -> int:
-    """Returns the port that an instance declares, or 0 if it cannot know it yet. Raises `ApiError`.
+    """Returns the name port that a new or changed instance declares, or 0 for none. Raises `ApiError`.
 
-    `choice` is `SHARED`, `SEPARATE` or empty, and `requested` is the value of `-name-port` or 0.
+    `choice` is `SHARED` for the flag `-shared`, `SEPARATE` for `-separate`, or empty. `requested` is the
+    value of `-name-port`, or 0. The *kept* port is the one that this instance, or else another instance of
+    the service on this machine, has declared before. The first matching row decides:
+
+        situation                                   result
+        the instance has no port                    0
+        a port is requested                         that port, with a notice if another one is declared
+        a port is kept, and there is no `-shared`   the kept port
+        the catalogs have exactly one port          that port
+        they have several                           the kept port or 0, with a warning
+        they have none, and one cannot be read      0, with a warning
+        they have none                              the instance's own port
     """
     if not service.port:
         return 0
@@ -204,7 +252,11 @@ def of_instance(
 
 
 def _places_of_service(catalogs: _Catalogs, name: str, choice: str) -> Sequence[_Place]:
-    """Returns where the name is the same service. A datacenter that joins it adopts the others' port."""
+    """Returns the datacenters whose instances are the same service as ours, in the order of the search.
+
+    A datacenter that already shares the service prefers its own port. One that begins to share it adopts the
+    port of the others. Any other, and one that chooses `-separate`, reads only its own catalog.
+    """
     here = _Place(catalogs.here)
     with suppress(ApiError):
         entry = catalogs.failover(name)
