@@ -1,7 +1,33 @@
 """Decides whether a server serves a call, lets it wait, or refuses it (ADR 40, 42 and 61).
 
-`decide` is pure, and names no method: each exemption is declared in `rpc.methods`. `rpc.gate` collects its
-arguments and waits. ACLs, quotas and limits of memory are checked elsewhere.
+A server may be unfit to answer. It may have lost its state, have an outdated membership record, or have been
+replaced without knowing it. An answer could then tell callers that their tokens and services do not exist, or
+acknowledge a write that is lost. But the calls that repair such a server have to pass. So each method
+declares its exemptions in `rpc.methods`, and `decide` combines them with the sender and the server's
+condition.
+
+A call is decided again at each `CallStage`, since the condition may change meanwhile. Within a stage, the
+first matching row decides, and the call is served if none matches:
+
+    stage       situation                                                                  result
+    IDENTIFY    the sender is not of another datacenter, or the server has lost its state  served
+                the method `accepts_old_record`, or is a read that any server answers      served
+                the server has an old record, which may lack a confinement                 waits
+                the record excludes the sender                                             denied
+    RECEIVE     the sender may not call the method (`_forbidden`)                          denied
+                the server is unfit for it (`_unfit_state`)                                no leader
+    FORWARD     the server was just deposed, and it is a write from another process        `DeposedError`
+    HANDLE      the server is unfit for the method (`_unfit_state`)                        no leader
+                it may be replaced, and the method `is_protected`                          waits
+    SHARE       the primary is handing its role over, and the method `is_fenced`           waits
+
+The wait at HANDLE lasts until another datacenter is reached, which takes a gateway, or until its own time
+limit. So an urgent request, such as a gateway's registration, does not wait there. Neither does any call to a
+server that has lost its state, and so has no gateway. The other two waits end with an error after
+`rpc_hold_timeout`.
+
+`decide` is pure, and names no method. `rpc.gate` collects its arguments and waits. ACLs, quotas and limits of
+memory are checked elsewhere.
 """
 
 from __future__ import annotations
@@ -113,7 +139,11 @@ def decide(
 
 
 def _unidentified(method: Method, sender: CallSender, state: ServerCondition) -> Decision:
-    """An old record may lack a confinement, and the leader takes a forwarded call for a full member's."""
+    """Decides a call from another datacenter, whose sender only a current membership record can identify.
+
+    An old record may not show that the sender has become a branch. If this server forwarded the call, the
+    leader would take it for that of a full member.
+    """
     is_local_read = method.is_read and method.route in (Routing.HERE, Routing.DATACENTER)
     # A server without state refuses the call later, with a better error.
     if not sender.is_remote or is_local_read or method.accepts_old_record or state.emptiness:
@@ -126,6 +156,16 @@ def _unidentified(method: Method, sender: CallSender, state: ServerCondition) ->
 
 
 def _forbidden(method: Method, sender: CallSender) -> PermissionDeniedError | None:
+    """Returns the error if the sender may not call the method, or None.
+
+    The first matching row decides, and the call is allowed if none matches:
+
+        the sender                                               result
+        is this process                                          allowed
+        is a branch                                              allowed only if the method has `branch`
+        is not listed, and the method `needs_listing`            denied
+        is not a server, and the method is only for servers      denied
+    """
     if sender.is_this_process:
         return None
     if sender.branch:
@@ -140,7 +180,19 @@ def _forbidden(method: Method, sender: CallSender) -> PermissionDeniedError | No
 def _unfit_state(
     method: Method, sender: CallSender, state: ServerCondition
 ) -> NoLeaderError | None:
-    """Callers see a datacenter without a leader, so they keep their cached data and try again."""
+    """Returns the error if the server's condition rules the method out, or None.
+
+    The error says that there is no leader, so callers keep their cached data and try again. The first
+    matching row decides:
+
+        situation                                           result
+        it is replaced, and the method `is_protected`       refused, even if the request is urgent
+        the method does not have `needs_state`              served
+        it has lost its state (`emptiness`)                 refused, unless this process calls a method
+                                                            that `refills_state`
+        a recovery waits for others (`awaited`)             refused if the method `awaits_recovery`,
+                                                            or if the sender `is_bystander`
+    """
     if state.replacement and method.is_protected:
         return NoLeaderError(state.replacement)
     if not method.needs_state:

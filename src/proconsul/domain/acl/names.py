@@ -1,6 +1,20 @@
-"""Finds the level that the rules for one resource give to a name.
+"""Finds the level of access that the ACL rules for one resource, such as keys, give to a name.
 
-Levels are numbers here, and a higher one includes the lower ones.
+A rule is either for an exact name or for a prefix. As in Consul, an exact rule decides alone. Without one,
+the rule with the longest matching prefix decides, even if a shorter one is stricter. Without any, the result
+is `NO_RULE`, and the default policy decides. Levels are numbers, and a higher one includes the lower ones:
+deny is 1, read 2, list 3, and write 4.
+
+With the prefix rules `app/` (write) and `app/secret/` (deny), and the exact rule `app/secret/motd` (read):
+
+    name                   level      decided by
+    app/x                  4          the prefix `app/`
+    app/secret/key         1          the prefix `app/secret/`
+    app/secret/motd        2          the exact rule
+    app/secret/motd2       1          the prefix `app/secret/`
+    app                    NO_RULE    the default policy
+
+A token may have thousands of rules, so each lookup is a binary search in lists that are built once.
 """
 
 from __future__ import annotations
@@ -98,7 +112,11 @@ class Names:
         return self._levels[bisect_right(self._starts, name)]
 
     def has_unwritable_below(self, prefix: str) -> bool:
-        """Returns True if a rule for a name that begins with `prefix` does not allow writing."""
+        """Returns True if a rule whose name begins with `prefix` does not allow writing.
+
+        Exact rules and prefix rules both count, including those for `prefix` itself. Rules for shorter
+        prefixes do not. This keeps a recursive deletion from removing keys that the token may not write.
+        """
         if "\udc80" <= prefix[-1:] <= "\udcff":
             # The prefix may end inside a character, and Consul's servers delete a tree by its bytes.
             names = (name.encode(errors="surrogateescape") for name in self._unwritable)
@@ -108,14 +126,20 @@ class Names:
         return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
 
     def has_scopes(self, prefix: str, *, default_allow: bool) -> bool:
-        """Returns True if any name below `prefix` may be readable, without listing thousands of scopes."""
+        """Returns True if `scopes` would return anything, without building that list."""
         if self._is_readable(prefix, default_allow):
             return True
         first = bisect_left(self._readable, prefix, key=lambda row: row[0].name)
         return first < len(self._readable) and self._readable[first][0].name.startswith(prefix)
 
     def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
-        """Returns the parts below `prefix` that may be read, except names with stricter rules."""
+        """Returns the outermost parts below `prefix` that may be read.
+
+        Stricter rules within them still apply. If the longest prefix rule for `prefix`, or else the default
+        policy, allows reading, the only part is `prefix` itself. Otherwise there is one for each rule below
+        it that allows reading, unless it lies within another part. With the module's example, the empty
+        prefix has the one part `app/` if the default policy denies.
+        """
         if self._is_readable(prefix, default_allow):
             return [Scope(prefix, is_prefix=True)]
         rows = self._readable
@@ -128,18 +152,30 @@ class Names:
         return (self.longest_prefix(prefix) or default_allow * MAY_WRITE) >= MAY_READ
 
     def any_from(self, wanted: int, *, default_allow: bool) -> bool:
-        """Returns True if there may be a name that is allowed `wanted`."""
+        """Returns True if there may be a name that has at least the level `wanted`.
+
+        That holds if any rule has that level, or if the default policy allows and the empty prefix has no
+        rule.
+        """
         of_all = self._prefix.get("", NO_RULE) or default_allow * MAY_WRITE
         return max(self._highest, of_all) >= wanted
 
     def any_allow(self, wanted: int) -> int:
-        """Returns the level for the wildcard, if one matching rule is enough."""
+        """Returns the level for the wildcard `*`, if one name with the level `wanted` is enough.
+
+        That is `MAY_WRITE` if any rule has at least that level. Otherwise it is the level of the rule for the
+        empty prefix, or `NO_RULE`.
+        """
         if self._highest >= wanted:
             return MAY_WRITE
         return self._prefix.get("", NO_RULE)
 
     def all_allow(self, wanted: int) -> int:
-        """Returns the level for the wildcard, if no rule may deny it."""
+        """Returns the level for the wildcard `*`, if all names need the level `wanted`.
+
+        That is the level of deny if any rule has a lower one than `wanted`. Otherwise it is the level of the
+        rule for the empty prefix, or `NO_RULE`.
+        """
         if self._lowest < wanted:
             return _LEVELS[DENY]
         return self._prefix.get("", NO_RULE)

@@ -1,7 +1,23 @@
-"""Reduces a branch's copies to what its release can read (ADR 76). `entries.py` decides what it may know.
+"""Reduces the config entries for a branch to what its release can read (ADR 76).
 
-A decoder skips unknown fields, so an older branch would ignore a newer restriction. Every field that names a
-capability counts as a restriction, unless it has `Tag.DROPPABLE`.
+A branch may run an older release than the primary, and a decoder skips the fields that it does not know. The
+branch would then ignore a new restriction, and allow calls that it should deny. So its copy never has an
+unreadable field, and may deny more than the original, but never allows more.
+
+A field is unreadable if it is in use, and names a capability that the branch lacks. Every such field counts
+as a restriction, unless it has `Tag.DROPPABLE`:
+
+    unreadable is                                  the branch gets
+    a droppable field                              the entry without that field
+    a restriction in one source of intentions      a plain denial in place of that source
+    a restriction of a whole entry of intentions   plain denials for all its sources, and for `*`
+    a restriction in a gateway's entry or route    no entry of that kind, under any name
+    a gateway's policy, or a restriction in it     no `api-gateway` entry
+    a route's policy, or a restriction in it       no `http-route` entry
+    any other whole kind of entry                  no entry of that kind
+
+All entries of a kind are withheld together, because a wider route would take the calls of a missing one.
+`entries.py` decides what a branch may know at all.
 """
 
 from __future__ import annotations
@@ -37,7 +53,7 @@ DENIABLE_KINDS = frozenset({c.SERVICE_INTENTIONS, *CLOSED_BY_WITHHOLDING})
 def readable_entries(
     entries: Sequence[c.ConfigEntry], known: Capability
 ) -> Steps[list[c.ConfigEntry]]:
-    """Returns entries that need only the `known` capabilities, and allow no further call."""
+    """Returns the entries as a branch with the `known` capabilities gets them. They allow no further call."""
     closed: set[str] = set()
 
     def reduce(entry: c.ConfigEntry) -> c.ConfigEntry:
@@ -54,7 +70,7 @@ def readable_entries(
 
 
 def readable_intention(intention: ixn.Intention, known: Capability) -> ixn.Intention:
-    """Returns a single intention that needs only the `known` capabilities, and allows no further call."""
+    """Returns an intention without its unreadable fields, and as a denial if one is a restriction."""
     if has_unreadable_restriction(intention, known):
         intention = replace(intention, action=ixn.DENY)
     copy: ixn.Intention = without_guarded_fields(intention, known)
@@ -64,6 +80,7 @@ def readable_intention(intention: ixn.Intention, known: Capability) -> ixn.Inten
 def _with_denials(
     entry: c.ServiceIntentionsConfigEntry, known: Capability
 ) -> c.ServiceIntentionsConfigEntry:
+    """Returns the entry with a plain denial for each source to which an unreadable restriction applies."""
     given = entry.sources or []
     restricted = [source for source in given if has_unreadable_restriction(source, known)]
     if has_unreadable_restriction(replace(entry, sources=None), known):

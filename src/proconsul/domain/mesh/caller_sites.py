@@ -1,8 +1,21 @@
 """Selects the intentions that apply to the callers from one datacenter (ADR 63).
 
-A source may name a datacenter, or all branches. Outside its own datacenter, a branch's service is allowed
-only by such a source. Consul has nothing like this, so `intentions.entries` has views
-for readers without the field.
+A branch has its own CA, so its thief can pose as any service of that branch. An ordinary intention such as
+"`web` may call `db`" must therefore not admit a branch's `web` anywhere else. Outside its own datacenter, a
+branch's service is allowed only by an intention whose source names that branch, or all branches:
+
+    the intention's source names     a full member's caller    a branch's caller     a branch's caller
+                                                               in that branch        elsewhere
+    no datacenter                    applies                   applies               only a plain denial
+    all branches                     does not apply            applies               applies
+    the caller's datacenter          applies                   applies               applies
+    another datacenter               does not apply            does not apply        does not apply
+
+A plain denial has the action `deny`, and no HTTP permissions. If no intention decides, the default policy
+does, except that a branch's caller elsewhere is always denied. Intentions for cluster peers or other
+partitions never apply here.
+
+Consul has nothing like this, so `intentions.entries` has views for readers that lack the field.
 """
 
 from __future__ import annotations
@@ -27,7 +40,10 @@ class CallerSite(Struct, frozen=True):
 
     @classmethod
     def of(cls, datacenter: str, destination: str, branches: Container[str]) -> CallerSite:
-        """Describes a call between two datacenters. `ALL_BRANCHES` is a branch that no intention names."""
+        """Describes the callers in `datacenter` for a call to the datacenter `destination`.
+
+        Pass `ALL_BRANCHES` as the `datacenter` for a branch that no intention names.
+        """
         is_branch = datacenter in branches or datacenter == ALL_BRANCHES
         return cls(datacenter, is_branch, is_branch and datacenter != destination)
 
@@ -36,7 +52,12 @@ class CallerSite(Struct, frozen=True):
         return [row for row in intentions if not row.is_foreign and self._is_matched_by(row)]
 
     def deciding(self, intentions: Iterable[Intention], service: str) -> Intention | None:
-        """Returns which of a destination's sorted intentions decides for a caller, or None."""
+        """Returns the intention that decides for a calling service, or None if none matches.
+
+        `intentions` are those of one destination, in the order of precedence. The first that applies to this
+        site, and whose source is the service or `*`, decides. One that spells the service with other capitals
+        never allows the call, and denies it unless it allows everything.
+        """
         return ixn.deciding(self.select(intentions), ixn.DEFAULT_NAMESPACE, service)
 
     def allows_by_default(self, policy_allows: bool) -> bool:
@@ -52,7 +73,10 @@ class CallerSite(Struct, frozen=True):
 
 
 def admits_branch(intentions: Iterable[Intention], branch: str) -> bool:
-    """Returns True if a destination's sorted intentions allow some request from a branch elsewhere."""
+    """Returns True if some service of a branch may make some request to a destination in another datacenter.
+
+    `intentions` are those of the destination, in the order of precedence. The default policy plays no part.
+    """
     site = CallerSite(branch, is_branch=True, is_confined=True)
     deciding = ixn.BySource(ixn.of_local_sources(site.select(intentions))).named.values()
     return any(allows_something(grant_of(row, default_allows=False)) for row in deciding)

@@ -1,8 +1,23 @@
-"""Decides when a datacenter begins to sign under a root that its previous root has not cross-signed.
+"""Decides when a datacenter begins to sign under a root that its previous root has not cross-signed (ADR 23).
 
-A new primary lacks the old root's key, and a datacenter that joins a federation has an unrelated root. In
-both cases, the previous key signs until the proxies trust the new root (ADR 23). The roots in the state show
-that a handover is pending, so a new leader resumes it.
+A new primary lacks the key of the old root, and a datacenter that joins a federation has an unrelated root.
+In both cases, a proxy that meets a new certificate before it has the new root refuses the call. So the new
+root is published first, and the previous key goes on signing until the other datacenters trust that root.
+This period is the *handover*. It ends 10 s after nobody is awaited any more, so that the root also reaches
+the proxies.
+
+    another full member                              it is awaited
+    trusts only the old root                         yes
+    trusts both roots, or neither                    no
+    trusts only the new root                         no, and silent datacenters are no longer awaited
+    does not respond                                 yes, since its proxies may still run
+    does not respond, and is often offline           no
+
+Waiting normally costs no call. But a datacenter that trusts only the new root refuses our present leaves, so
+a silent one is then given up. The same holds once an operator has rotated the root. Branches are never
+awaited, and a branch awaits nobody. All waiting ends at the deadline of `_is_overdue`.
+
+The roots in the state show that a handover is pending, so a new leader resumes it.
 """
 
 from __future__ import annotations
@@ -69,7 +84,7 @@ async def awaited_datacenters(
     previous: ca.CAConsulProviderState,
     clock: ExpiryClock,
 ) -> list[str]:
-    """Returns the datacenters that have to trust `root` before it replaces the `previous` signer."""
+    """Returns the sorted datacenters that have to trust `root` before it replaces the `previous` signer."""
     context = authority.context
     responses = await roots_elsewhere(context)
     trusted = {name: roots for name, roots in responses.items() if roots}
@@ -96,7 +111,15 @@ def _is_overdue(
     margin_ns: int,
     clock: ExpiryClock,
 ) -> bool:
-    """`old_roots` has the root of `previous` as each datacenter stores it, beginning with this one."""
+    """Returns True if the handover has to end, whichever datacenters still lack the new root.
+
+    The last leaves of the previous key have to be renewed before it expires, or before its root is pruned. So
+    the deadline is `margin_ns`, which is half of a leaf's lifetime, after the first datacenter has replaced
+    the old root. It is earlier if the key's certificate expires within another such margin. A certificate
+    that is not valid yet, because a wrong clock has made it, ends the handover immediately.
+
+    `old_roots` has the root of `previous` as each datacenter stores it, beginning with this one.
+    """
     now_ns = clock.read()
     begins_ns, ends_ns = (int(at_s) * 10**9 for at_s in facts_of(previous.signing_cert).validity)
     rotations_ns = [old.rotated_out_ns if old else 0 for old in old_roots]
@@ -109,9 +132,10 @@ def _is_overdue(
 
 
 async def roots_elsewhere(context: ServerContext) -> dict[str, list[ca.CARoot] | None]:
-    """Returns the roots of the other full members, with None for silent ones. A branch asks nobody.
+    """Returns the mesh's roots in each other full member. In a branch, the result is empty.
 
-    A silent one that is often offline is left out, so that nothing waits for it.
+    The value is an empty list for a datacenter without a mesh, and None for one that does not respond. A
+    silent one that is declared as often offline is left out, so that nothing waits for it.
     """
     if context.is_branch:
         return {}

@@ -1,7 +1,22 @@
-"""Keeps a snapshot from rewinding the mesh's trust, since the proxies are not restored with it (ADR 23).
+"""Keeps the restore of a snapshot from rewinding the roots of the mesh (ADR 23).
 
-A running datacenter keeps its CA. One that has lost its state takes the roots from the membership record.
-Their keys are lost, so the snapshot's key signs until the usual handover has replaced it.
+Proxies are not restored with the servers. If the CA went back to the snapshot's root, they would refuse its
+leaves, and a root that was replaced because its key had leaked would be trusted again. So the snapshot's
+state is changed before it is restored:
+
+    this datacenter     the snapshot has                          roots afterwards    keys and settings
+    can sign            our mesh, with our active root and keys   the present ones    the snapshot's
+    can sign            our mesh, with another root or key        the present ones    the present ones
+    can sign            another mesh                              see below           the snapshot's
+    has lost its CA     any mesh                                  see below           the snapshot's
+
+In the last two rows, the roots come from the membership record if that has a later version of them than the
+snapshot, for the same trust domain. If the record's version is not later, its roots are only added, and only
+if the snapshot lacks the active one. A snapshot of another trust domain keeps its own roots. The record has
+no private keys, so the snapshot's key signs until the usual handover has replaced it.
+
+In the first two rows, the counter for serial numbers does not go back either. The records of who has had
+leaves, and of which roots are suspect, also stay as they are now.
 """
 
 from __future__ import annotations
@@ -39,7 +54,8 @@ _KEPT_RECORDS = tuple(
 def mesh_amendment(context: ServerContext) -> Amendment | None:
     """Returns the change to apply to a snapshot before its restore, or None if we know no roots.
 
-    It has to precede the merge of the membership record.
+    It has to be applied before the membership record is merged into the snapshot, because it compares the
+    two.
     """
     store = context.store
     recorded = context.membership.refresh().mesh
@@ -84,7 +100,11 @@ class _PresentCa:
             yield encode_command(MessageType.SYSTEM_METADATA, request)
 
     def _is_same_mesh(self, restored: Store) -> bool:
-        """A cluster that was started empty for the restore may have the trust domain from its settings."""
+        """Returns True if the snapshot shares a root with us, or has our ACL system, or has our trust domain.
+
+        The trust domain does not count if our settings fix it, since a cluster that was started empty for the
+        restore then has it, too.
+        """
         roots, config = restored.connect.roots_and_config().value
         if {root.id for root in roots} & {root.id for root in self.roots}:
             return True
@@ -94,7 +114,10 @@ class _PresentCa:
         return is_same_domain and not self.has_fixed_cluster_id
 
     def _requests(self, restored: Store) -> Iterator[ca.CARequest]:
-        """The settings select the keys, so both are restored only if they lead to the present root."""
+        """Yields the requests that give the snapshot our roots, and if necessary our keys and settings.
+
+        The settings select the keys, so the snapshot keeps both only if they lead to the present active root.
+        """
         connect = restored.connect
         roots = self.roots
         active = connect.active_root().value
@@ -117,7 +140,10 @@ class _PresentCa:
 
 
 def recorded_commands(recorded: MeshTrust, restored: Store) -> Iterator[bytes]:
-    """Yields the commands that give a snapshot the recorded roots. It must still have its own record."""
+    """Yields the commands that give a snapshot the roots from the membership record.
+
+    `restored` must still have its own copy of the record, which shows whether the `recorded` roots are later.
+    """
     is_later = recorded > (restored.metadata.get(MESH_TRUST).value or MeshTrust())
     return map(_command, catch_up_requests(recorded, restored, replacing=is_later))
 
@@ -125,9 +151,17 @@ def recorded_commands(recorded: MeshTrust, restored: Store) -> Iterator[bytes]:
 def catch_up_requests(
     recorded: MeshTrust, store: Store, *, replacing: bool
 ) -> Iterator[ca.CARequest]:
-    """Yields the requests that make the recorded root the active one.
+    """Yields the requests that make the recorded active root the active one in `store`.
 
-    With `replacing`, only the recorded roots remain. Otherwise they are added if the active one is missing.
+        situation                                                  result
+        the store has no active root, or another trust domain      nothing changes
+        the store is a branch's, which has roots of its own        nothing changes
+        `replacing`                                                only the recorded roots remain
+        the store has the recorded active root, active or not      nothing changes
+        otherwise                                                  the recorded roots are added to the store's
+
+    The first matching row decides. If the roots change, the key of any other root is retired. It can go on
+    signing during the handover, but its root never becomes active again.
     """
     connect = store.connect
     roots, config = connect.roots_and_config().value

@@ -1,7 +1,23 @@
-"""The leader routine that replaces old roots by the members' signers after an expulsion (ADR 62).
+"""The leader routine that stops trusting old roots of the mesh after a full member was expelled (ADR 62).
 
-An expelled datacenter may have a root's key, or an intermediate that does not name it. No constraint excludes
-those. Once such a root is inactive, the proxies trust only what the remaining datacenters use under it.
+A datacenter is *expelled* when it is removed or confined. It may still have an intermediate that does not
+name it, and a former primary may have a root's key. No name constraint can exclude those. So all roots that
+exist at an expulsion become *suspect*. Once such a root is inactive, it is *replaced*: proxies then trust the
+*signers*, which are the certificates that the remaining datacenters use under it, and no further
+intermediate.
+
+Each leader asks the other full members for their signers. A silent one would lose its calls, so it is waited
+for unless the root's key is *exposed*, which means that a former primary was expelled:
+
+    the suspect root is    its key is exposed    the members           result
+    active                 either                either                it stays trusted
+    inactive               no                    all respond           it is replaced
+    inactive               no                    one is silent         it stays trusted until all respond
+    inactive               yes                   either                it is replaced immediately
+
+A member that responds later gets its signers added. A root that the present primary reports as its active one
+does not count as exposed, as when both primaries share a root in Vault. Roots that are created after the
+expulsion are not suspect. Branches and removed datacenters replace nothing.
 """
 
 from __future__ import annotations
@@ -47,7 +63,7 @@ async def replace_suspects_forever(context: ServerContext) -> None:
 
 
 async def _update(context: ServerContext) -> bool:
-    """Returns False if a datacenter's response is missing."""
+    """Updates the stored suspects. Returns False if it has to be repeated for a silent datacenter."""
     roles = context.membership.refresh().roles
     roots = context.store.connect.roots().value
     if not roots or context.is_branch or context.datacenter in roles.removed:
@@ -68,7 +84,11 @@ async def _update(context: ServerContext) -> bool:
 
 
 def with_expulsions(known: SuspectRoots, roles: Roles, roots: Sequence[ca.CARoot]) -> SuspectRoots:
-    """Makes all `roots` suspect if another datacenter was expelled, and forgets those that were pruned."""
+    """Returns the suspects after the expulsions in `roles` that `known` does not account for yet.
+
+    A new expulsion makes all `roots` suspect, and exposes their keys if that datacenter was ever the primary.
+    A key that was exposed stays so. Suspects that are no longer among the `roots` are forgotten.
+    """
     new = expelled_holders(roles).difference(known.holders)
     has_key = bool(_former_primaries(roles, sorted(new)))
     exposed = {
@@ -89,9 +109,10 @@ def with_signers(
     *,
     primary: str,
 ) -> SuspectRoots:
-    """Replaces the inactive suspects among our `roots`. `responses` has each member's roots, or None.
+    """Returns the suspects in which the inactive ones among our `roots` are replaced, where that is possible.
 
-    A silent datacenter would lose its calls, so it is waited for unless the root's key is exposed.
+    `responses` has the roots of each full member, or None for a silent one. A replaced root stays replaced,
+    and its signers only accumulate.
     """
     confirmed = {root.id for root in responses.get(primary) or () if root.active}
     exposed = {key: value and key not in confirmed for key, value in known.is_key_exposed.items()}
@@ -109,6 +130,7 @@ def with_signers(
 
 
 def _reported(root_id: str, roots: list[ca.CARoot]) -> list[TrustAnchor]:
+    """Returns the signers that a datacenter with these roots uses under one root, if they are valid."""
     with suppress(CertificateError):
         return next((signers_under(root, roots) for root in roots if root.id == root_id), [])
     return []

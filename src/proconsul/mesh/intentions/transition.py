@@ -1,7 +1,22 @@
 """Orders a secondary's writes, so that none allows a call that both the old and the new intentions deny.
 
-One command changes either one entry or several rows. A decision depends on both forms, for the destination
-and for `*` (ADR 14). This module only plans.
+Intentions have two forms: the older *rows*, and `service-intentions` config *entries* (ADR 14). A Raft
+command changes either one entry or several rows, so replication needs several commands, and proxies see each
+state in between. A call is decided by both forms, for its destination and for `*`. So a careless order opens
+a gap.
+
+For example, the primary replaces "deny `web` to `*`" with "deny `web` to `db`", and the default policy
+allows. If the secondary deleted the old denial first, `web` could call `db` for a moment. That call is denied
+before and after, so it has to be denied throughout. Denying an allowed call for a moment is acceptable.
+
+    the change touches                                           stages before the new state
+    only rows                                                    none, since `row_changes` orders them
+    only the entry for `*`                                       none
+    no `*`, and no destination in both forms                     none
+    an entry and rows of the same destination                    those rows first become part of the entry
+    an entry, and both `*` and another destination               `*` is as strict as possible meanwhile
+
+This module only plans the writes.
 """
 
 from __future__ import annotations
@@ -23,9 +38,15 @@ RowChange = tuple[str, ixn.Intention]
 
 
 def stages(old: Stored, new: Stored) -> Iterator[Stored]:
-    """Yields the states to pass through before `new`. Most changes need none.
+    """Yields the states to pass through on the way from `old` to `new`, which itself is not yielded.
 
-    Reach each by writing entries, then changing rows, and then deleting entries.
+    Reach each state by writing entries, then changing rows, and then deleting entries. The stages are:
+
+    1. The old intentions, with the rows of the affected destinations moved into entries. No decision changes.
+    2. Only if `*` and another destination are both touched: the same with the `_strictest` entry for `*`, and
+       then the new intentions with that entry.
+    3. The new intentions, with the rows of the affected destinations in entries.
+    4. The same with all new rows, so that only the entries remain to be changed.
     """
     gone, changed = difference(old.entries, new.entries)
     by_entry = {go_lower(entry.name) for entry in (*gone, *changed)}
@@ -50,7 +71,7 @@ def stages(old: Stored, new: Stored) -> Iterator[Stored]:
 
 
 def _without_rows(state: Stored, names: set[str]) -> Stored:
-    """Returns a state with the same decisions, in which the rows of these destinations are sources."""
+    """Returns a state with the same decisions, in which these destinations have entries instead of rows."""
     entries = {go_lower(entry.name): entry for entry in state.entries}
     rows = defaultdict(list)
     for row in state.rows:
@@ -70,7 +91,11 @@ def _wildcard(state: Stored) -> ServiceIntentionsConfigEntry:
 def _strictest(
     old: ServiceIntentionsConfigEntry, new: ServiceIntentionsConfigEntry
 ) -> ServiceIntentionsConfigEntry:
-    """Returns an entry with the restrictions of both, and only the allowances that they share."""
+    """Returns an entry for `*` with the denials of both versions, and only the allowances that both have.
+
+    If the versions differ in their JWT requirement, a version that needs a token counts as denying everybody.
+    If both need the same token, an allowance that only one has becomes a denial instead of being left out.
+    """
     if old.jwt != new.jwt:
         old = without_conditions(old)
         new = without_conditions(new)
@@ -94,10 +119,14 @@ def _caller(source: SourceIntention) -> tuple[object, ...]:
 def row_changes(
     old: Sequence[ixn.Intention], new: Sequence[ixn.Intention]
 ) -> list[list[RowChange]]:
-    """Returns groups that must each stay in one transaction. Those that take access away come first.
+    """Returns the changes of rows, in groups that must each stay in one transaction, in a safe order:
 
-    Rows whose services change form one group in the middle. Each group begins with its deletions, because
-    two rows could not exchange their services otherwise.
+    1. Changes that take access away: a denial is written, or an allowance is deleted.
+    2. One group with all rows that get another source or destination, and the other changes for those pairs.
+    3. Changes that give access: an allowance is written, or a denial is deleted.
+
+    The changes for one pair of services are one group, and its last change decides its place. Each group
+    begins with its deletions, because two rows could not exchange their services otherwise.
     """
     owners = {row.sides: row.id for row in new}
     wanted = {row.id: row for row in new}

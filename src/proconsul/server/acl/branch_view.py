@@ -1,4 +1,23 @@
-"""The ACLs that a branch gets: those that grant something there, with derived secrets (ADR 61)."""
+"""Selects the ACL policies, roles and tokens that a branch gets, and derives their secrets (ADR 61).
+
+A branch has to resolve global tokens by itself, but its thief must not learn a secret that works elsewhere.
+So a branch's copy of a token has a *derived secret*: a one-way function of the real secret, the branch's name
+and its incarnation. That works only in this branch. The copy also lacks all policies, roles and identities
+that are limited to other datacenters. The first matching row decides:
+
+    the token                                                        the branch gets
+    is local, is revoked, or has no accessor ID                      no copy
+    is the anonymous token                                           a copy with the same secret
+    has a secret that the branch could guess                         no copy
+    has no policy, role or identity that is valid in the branch      no copy
+    is any other                                                     a copy with a derived secret
+
+The branch could test guesses against a derived secret. So a secret counts as guessable unless it is a UUID,
+and also if the token's accessor ID, description or name contains it. A token from before Consul 1.4 that has
+no policies, roles or identities at all is copied with its own rules.
+
+Requests that are forwarded to a branch have their tokens replaced by the same rules.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +55,7 @@ class BranchAcls:
         self._incarnation = ledger.record.roles.incarnation(branch)
 
     def policy(self, policy: t.ACLPolicy | None) -> t.ACLPolicy | None:
-        """Returns the policy if it is valid in the branch."""
+        """Returns the policy if it names no datacenters or names the branch, and otherwise None."""
         return policy if policy and self._in_scope([policy]) else None
 
     def role(self, role: t.ACLRole | None) -> t.ACLRole | None:
@@ -63,9 +82,16 @@ class BranchAcls:
         return replace(copy, secret_id=self.derive(token.secret_id)).hashed()
 
     def secret(self, secret: str) -> str:
-        """Returns what replaces a token in a request to the branch. One without a copy becomes anonymous.
+        """Returns the secret that replaces a token in a request to the branch.
 
-        Raises `PermissionDeniedError` if the branch could recover the secret from its derived form.
+        The first matching row decides:
+
+            the secret                              result
+            is empty or the anonymous one           the same secret
+            could be guessed by the branch          `PermissionDeniedError`
+            is unknown to this server               the derived secret, as the branch may have it first
+            is of a token that has a copy           the derived secret
+            is of a token without a copy            "", so the request becomes anonymous
         """
         if secret in PUBLIC_SECRETS:
             return secret
@@ -81,7 +107,7 @@ class BranchAcls:
         return copy.secret_id if copy else ""
 
     def is_secret(self, text: str) -> bool:
-        """Returns True if a token of this datacenter has this secret."""
+        """Returns True if a token of this datacenter has this secret. The anonymous token does not count."""
         return text not in PUBLIC_SECRETS and self._rows.token_by_secret(text).value is not None
 
     def derive(self, secret: str) -> str:
@@ -103,6 +129,7 @@ class BranchAcls:
         return names
 
     def _narrowed(self, grantee: GranteeT) -> GranteeT:
+        """Returns a token or a role with only the policies and identities that are valid in the branch."""
         links = grantee.policies or ()
         policies = [link for link in links if self.policy(self._rows.stored(POLICIES, link.id))]
         nodes = [node for node in grantee.node_identities or () if node.datacenter == self.branch]
@@ -119,7 +146,11 @@ class BranchAcls:
 
 
 def translation_for(context: ServerContext, datacenter: str) -> TokenTranslation | None:
-    """Returns what becomes of the tokens on the way to a datacenter; None if they stay as they are."""
+    """Returns how to replace the tokens in a request to a datacenter, or None if they stay as they are.
+
+    They stay within one datacenter, and between full members. A branch removes the token from every request
+    that leaves it, since its certificate is its only credential. A full member translates those for a branch.
+    """
     roles = context.membership.roles
     if not roles.confined or datacenter == context.datacenter:
         return None

@@ -1,4 +1,21 @@
-"""Decides which JWT a request needs, from the settings of its listener and its rule."""
+"""Decides which JWT a request to an API gateway needs, from the settings of its listener and its rule.
+
+Three places can demand a token: the listener's `Default`, the filter of the route's rule, and the listener's
+`Override`. Each lists providers, of which a token has to satisfy one, and each provider may demand claims. A
+rule may replace the default. But no rule can admit a token that the override would refuse.
+
+A setting without providers counts as absent. With the providers `a`, `b` and `c`:
+
+    Default    rule    Override    accepted providers
+    a          -       -           a
+    a          b       -           b
+    -          a, b    b, c        b
+    a          -       c           c, because the two have no provider in common
+    -          -       -           no token is needed
+
+A provider that the override shares with the rule or the default needs the claims of both. If both have a
+claim with the same path, only that of the override counts.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +34,7 @@ from proconsul.domain.mesh.edge.binding import RouteEntry
 def required_token(
     listener: APIGatewayListener, rule: HTTPRouteRule
 ) -> IntentionJWTRequirement | None:
-    """Returns the requirement, which has at least one provider, or None if no token is needed.
-
-    The listener's `Default` applies unless the rule names a provider. `Override` applies on top.
-    """
+    """Returns the requirement, which has at least one provider, or None if no token is needed."""
     default = listener.default.jwt if listener.default else None
     override = listener.override.jwt if listener.override else None
     own = next((jwt for jwt in (rule.filters.jwt, default) if jwt and jwt.providers), None)
@@ -32,7 +46,7 @@ def required_token(
 def provider_choices(
     listeners: Sequence[APIGatewayListener], routes: Iterable[RouteEntry]
 ) -> frozenset[frozenset[str]]:
-    """Returns each list of providers that a rule would accept on one of the listeners."""
+    """Returns each set of providers that some rule of an HTTP route would accept on one of the listeners."""
     return frozenset(
         frozenset(provider_names(required))
         for route in routes
@@ -46,7 +60,7 @@ def provider_choices(
 def _override(
     weaker: IntentionJWTRequirement, stronger: IntentionJWTRequirement
 ) -> IntentionJWTRequirement:
-    """Returns the providers of both with the claims of both. If they share none, `stronger` wins."""
+    """Returns the providers that both requirements name, with the claims of both, or else `stronger`."""
     shared = [
         _merge_claims(lower, upper)
         for upper in stronger.providers or ()
