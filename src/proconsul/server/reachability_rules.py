@@ -1,7 +1,21 @@
 """Decides whether datacenters can be outbound-only or often offline (ADR 65).
 
-An invitation and `federation site` both declare that. The rules look only at what a request changes, so an
-operator can repair step by step what a split or a forced promotion has left.
+An *outbound-only* site accepts no connections, and is reached through reverse tunnels that its gateways open
+to the relays. An *often offline* site may be absent without that being a fault. An invitation and
+`federation site` both declare that. No change of these declarations or of the relays may cut a datacenter
+off:
+
+    a change is refused if afterwards                                   because
+    the primary or a relay is outbound-only or often offline            others must always reach it
+    a Kubernetes cluster is outbound-only, or is a relay while any      its gateways have no tunnels
+      site is outbound-only
+    none of the previous relays remains, and a site is outbound-only    that site can learn of a new
+      both before and after                                             relay only through an old one
+
+For example, to move an outbound-only site from the relay `r1` to `r2`, first name both, and then only `r2`.
+
+The first two rules look only at the datacenters for which the change newly causes that fault. A split or a
+forced promotion may have left such a fault, and an operator can then repair it step by step.
 """
 
 from __future__ import annotations
@@ -23,7 +37,11 @@ if TYPE_CHECKING:
 def check_reachability(
     context: ServerContext, gossip: ServerGossip, after: Roles
 ) -> Refusal | None:
-    """Returns why this leader must not replace the present roles by `after`, or None."""
+    """Returns why this leader must not replace the present roles by `after`, or None.
+
+    A branch cannot change any declaration. A site can become often offline only with the managed CA, and any
+    change of a declaration needs servers that know this feature. `check_roles` has the other rules.
+    """
     before = context.membership.roles
     primary = context.config.identity.primary_datacenter
     if after.reachabilities != before.reachabilities:
@@ -64,11 +82,12 @@ def check_roles(before: Roles, after: Roles, primary: str, clusters: Set[str]) -
 
 
 def _unreliable_hubs(roles: Roles, primary: str) -> frozenset[str]:
-    """Returns the declared datacenters that are the primary, or were named as relays."""
+    """Returns the primary and the named relays, as far as they are outbound-only or often offline."""
     relays = roles.relaying.relays if roles.relaying else ()
     return (roles.outbound_only | roles.often_offline) & {primary, *relays}
 
 
 def _tunnel_ends(roles: Roles) -> frozenset[str]:
+    """Returns the datacenters that need reverse tunnels: all outbound-only sites, and their relays."""
     sites = roles.outbound_only
     return sites.union(roles.topology.relays) if sites else sites

@@ -1,5 +1,9 @@
 """Decides whether one server may go on without the others, for `operator raft recover` (ADR 54).
 
+When a majority of the servers is lost, an operator makes one survivor the only voter. Its log then supersedes
+all others, so writes that only another server has are lost. The server therefore asks the others for reports
+first, and refuses a recovery that is needless or loses more than it must. `check_recovery` has the rules.
+
 The command and the server exchange files in the data directory, because no token can be checked without a
 leader. Write access to that directory is the permission, as it is for `peers.json`.
 """
@@ -51,7 +55,24 @@ def silent_voters(own: StandingReport, others: Sequence[StandingReport]) -> list
 def check_recovery(
     own: StandingReport, others: Sequence[StandingReport], *, is_forced: bool
 ) -> None:
-    """Raises `DomainError` if a recovery from `own` is impossible, needless, or loses more than it must."""
+    """Raises `DomainError` if the server with the report `own` must not recover its datacenter.
+
+    `others` are the reports of the servers that have responded. Those of another cluster are ignored. The
+    first matching row decides, and the recovery may go on if none matches:
+
+        refused if                                                       `is_forced` overrides it
+        this server has no log                                           no
+        the same command is running on another server                    no
+        this server or another one knows a leader                        yes
+        this server is quarantined, since its state differs              yes
+        another server is of a later generation, or has a later log      yes
+        more than half of the voters respond with intact disks           yes
+
+    A log is later if its last term is higher, or else its last index. Equal logs are no obstacle. Logs are
+    compared, and voters are counted, only among the servers of our generation that are not quarantined. This
+    server counts as responding. For example, one survivor of three may recover, but two intact ones of three
+    can elect a leader.
+    """
     if not own.last_index:
         raise DomainError(NO_STATE)
     lineage = own.lineage or Lineage()

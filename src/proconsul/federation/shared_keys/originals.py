@@ -1,7 +1,22 @@
-"""The primary's side: it serves each datacenter the changes of its prefixes, and knows which ones lag.
+"""Serves the primary's shared keys to the other datacenters, and reports those that lag (ADR 86).
 
-All state is in the leader's memory, and follows from the store. Datacenters say what they have in each
-request, so nothing polls them.
+A `shared-keys` config entry names a prefix of the key-value store, and the datacenters that get a read-only
+copy. The primary's keys are the *originals*. Each datacenter asks for changes with a blocking query, and
+sends the digests of its copies along. So the primary polls nobody, and keeps all state in the leader's
+memory.
+
+A datacenter ends its copy of a prefix that a response lacks, and deletes the keys that a served prefix lacks.
+The primary therefore serves only keys that it has completely, and marks any other prefix as *suspended*,
+which leaves all copies as they are:
+
+    the primary has                                        result
+    all keys of the prefix, within the limits              the keys are served
+    the entry, but was promoted without a complete copy    suspended, and reported as `KEYS_SUSPENDED`
+    more than 100,000 keys or 64 MiB under the prefix      suspended, and reported as `KEYS_TOO_LARGE`
+
+A datacenter *lags* once it has lacked a change for 10 s. If the keys change at 100 s and again at 105 s, a
+site that fetches nothing lags from 110 s on. A site that this leader has never seen with a copy counts from
+the time at which the leader began to serve the prefix. Nobody lags behind a suspended prefix.
 """
 
 from __future__ import annotations
@@ -48,7 +63,7 @@ LAG_S = 10.0
 
 
 class _Share(Struct):
-    """One entry. It is suspended exactly if it has a `problem`."""
+    """The state of one `shared-keys` entry. Its prefix is suspended exactly if it has a `problem`."""
 
     entry: SharedKeysConfigEntry
     record: s.SharedPrefix
@@ -63,17 +78,30 @@ class _Share(Struct):
     """By datacenter: the digest in its last response, and the time of that."""
 
     def includes(self, site: str, *, is_branch: bool) -> bool:
-        """Returns True if a datacenter gets the keys. A confined former primary needs the entry."""
+        """Returns True if a datacenter gets the keys.
+
+        It gets them if the entry includes it. A former primary that has had the originals also gets them,
+        unless it has become a branch since. Otherwise it would go on accepting writes that reach nobody.
+        """
         is_former_primary = not is_branch and site in (self.record.former_primaries or ())
         return is_former_primary or self.entry.includes(site, is_branch=is_branch)
 
     def note_sent(self, site: str, digest: str) -> None:
-        """Notes the digest in a response. A transfer counts from its first response."""
+        """Notes which version was sent to a site, and the time of the first response with it."""
         if site not in self.sent or self.sent[site][0] != digest:
             self.sent[site] = digest, asyncio.get_running_loop().time()
 
     def note_stored(self, site: str, stored: str) -> None:
-        """Notes the digest of a datacenter's copy."""
+        """Updates the time since which a site is behind, given the digest of the copy that it has stored.
+
+            the stored copy is                 the site is behind since
+            equal to the present keys          it is not behind
+            the version that was sent last     the first response with that version
+            any other                          the same time as before, or now if it was not behind
+
+        Under constant writes, a site never has the present keys. The second row keeps it from lagging as long
+        as it goes on completing copies.
+        """
         sent, sent_s = self.sent.get(site, (None, 0.0))
         if stored == self.history.tree.digest:
             self.behind_since_s[site] = None
@@ -117,7 +145,12 @@ class Originals:
             self._feed.reset()
 
     async def changes(self, request: ChangesRequest, call: Call) -> ChangesResponse:
-        """`KVS.SharedChanges`. It is denied rather than filtered, so a missing prefix is no longer shared."""
+        """Handles `KVS.SharedChanges`, and returns the changes of all prefixes that the caller gets.
+
+        A full member needs `acl:write`. A branch needs no token, and is identified by its certificate,
+        whatever site its request names. ACLs deny the whole call and never filter it, because the caller
+        concludes that a missing prefix is no longer shared.
+        """
         context = self._context
         if not call.branch:
             call.authorizer.require("acl:write")
@@ -142,7 +175,11 @@ class Originals:
     def _shares_of(
         self, site: str, known: dict[str, KnownRows], *, is_branch: bool
     ) -> Iterator[_Share]:
-        """A former primary keeps a suspended prefix, so that promoting it again resumes the sharing."""
+        """Yields the prefixes that a site gets, given the copies that it has reported as `known`.
+
+        A full member that has had the originals of a suspended prefix also gets that prefix, even if the
+        entry omits it. It thereby keeps its copy, so promoting it again resumes the sharing.
+        """
         for prefix, share in self._shares.items():
             is_kept = share.problem and prefix in known and known[prefix].was_original
             if share.includes(site, is_branch=is_branch) or (is_kept and not is_branch):
@@ -170,7 +207,10 @@ class Originals:
             raise NoLeaderError
 
     def _load(self, index: int) -> Steps[tuple[Watch, list[tuple[_Share, StoredTree]]]]:
-        """Reads the store in its first step. The result is not published yet."""
+        """Builds the state of all prefixes for `_publish`, and returns it with a watch for the next change.
+
+        It reads the store only in its first step, so all prefixes are from the same read snapshot.
+        """
         context = self._context
         store = context.store
         _, entries, watch = store.config_entries.all_of_type(SharedKeysConfigEntry)
@@ -228,9 +268,10 @@ class Originals:
             )
 
     def _lagging(self, share: _Share, known: set[str]) -> Iterator[str]:
-        """Yields the datacenters that have lacked a change for `LAG_S`, including misspelled ones.
+        """Yields the datacenters that should get a prefix, and have lacked a change for `LAG_S`.
 
-        A site that is only invited, such as a box in the post, lacks nothing yet.
+        A name in the entry counts even if no such datacenter is `known`, which reveals a typo. The exception
+        is a branch or a spoke that was invited and has not joined yet.
         """
         entry = share.entry
         roles = self._context.membership.roles
@@ -258,6 +299,11 @@ def _tag(shares: list[_Share]) -> str:
 
 
 def _offered(share: _Share, site: str) -> OfferedTree:
+    """Returns a prefix as one site gets it, and says whether the site may overwrite its local keys.
+
+    The entry's `OverwriteLocalKeys` does not apply to a suspended prefix, nor to a site that gets the keys
+    only as a former primary.
+    """
     # The writer of an entry has not asked to replace the keys of a datacenter that it omits.
     overwrites = share.entry.overwrite_local_keys and site not in (
         share.record.former_primaries or ()

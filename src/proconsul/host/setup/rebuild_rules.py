@@ -1,4 +1,27 @@
-"""Decides whether a server may start from a snapshot, given the survivors' responses. It does no I/O."""
+"""Decides whether `setup -from-snapshot` may rebuild a lost datacenter on this server (ADR 40).
+
+A rebuilt server begins a new generation, which supersedes all other data of its datacenter. It must therefore
+not start beside a server that still has state. It should also not start if the rest of the federation would
+refuse its key. So the command first calls all servers that it can reach. Those that respond are the
+*survivors*. A survivor *accepts* this server if it hands over its membership record, and refuses it
+otherwise.
+
+The survivors of other branches are ignored, since they are not trusted. The first matching row decides:
+
+    situation                                                                          result
+    a survivor of our own datacenter has state                                         refused
+    the command has an invitation or `-force`                                          allowed
+    the primary is another datacenter, and accepts us                                  allowed
+    all survivors of another datacenter refuse us, and it is not known to be removed   refused
+    any survivor accepts us                                                            allowed
+    our certificate has a fault, such as its expiry, and there are other datacenters   refused
+    a survivor of our own datacenter refuses us                                        refused
+    we are a secondary, and this machine has not kept its key                          refused
+    otherwise, such as for a primary that reaches nobody                               allowed
+
+A refusal by one datacenter outweighs the acceptance by another, because that one may have been removed, and a
+removed datacenter still accepts an old snapshot. This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +47,7 @@ class RebuildFacts:
 
 
 def check_rebuild(spec: MachineSpec, facts: RebuildFacts, survivors: Sequence[Survivor]) -> None:
-    """Raises `CommandError` if the server would supersede later data, or would be locked out."""
+    """Raises `CommandError` with the remedy if the module's table refuses the rebuild."""
     name = spec.datacenter
     primary = facts.primary
     survivors = [server for server in survivors if not server.is_branch]  # They have no say.

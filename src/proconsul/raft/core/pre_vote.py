@@ -1,11 +1,28 @@
 """Pre-votes: before an election, a server asks whether it would win.
 
 An election raises the term, and a later term deposes the leader. A server that was cut off or suspended must
-not cause that when it returns. Follows `preElectSelf` of hashicorp/raft 1.7 and section 9.6 of Ongaro's
-thesis.
+not cause that when it returns. So it first asks the voters, which changes no term, and begins an election
+only if it has `won` that round. Follows `preElectSelf` of hashicorp/raft 1.7 and section 9.6 of Ongaro's
+thesis. `follower.request_pre_vote` answers the requests.
 
-Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know pre-votes. They get a liveness
-probe instead (`liveness_probe`), and assumed to agree. `follower.request_pre_vote` answers pre-votes.
+We have two extensions. Servers with an older hashicorp/raft, such as those of Consul 1.8, do not know
+pre-votes. They get a `liveness_probe` instead, and are called *unaware*. A cluster with a majority of them
+must still elect a leader, so they may be presumed to agree. And if the leader's process is known to have
+ended, there is nobody to depose, so refusals from voters that have not noticed yet do not count.
+
+A server always grants its own request. With three voters, where a condition is False unless it is named:
+
+    the second voter    the third voter    condition                       won
+    grants              anything                                           yes
+    refuses             refuses                                            no
+    refuses             is silent          `leader_gone`                   yes
+    is unaware          is unreachable     `presuming`                     yes
+    is unaware          is silent          `presuming`                     once the deadline has passed
+    is unaware          refuses            `presuming`                     no
+    is unaware          is unaware                                         no
+
+The deadline is a tenth of the heartbeat timeout after the requests were sent. It gives a voter that still
+follows a leader the time to refuse.
 """
 
 from __future__ import annotations
@@ -42,11 +59,11 @@ class PreVote:
     """One round of pre-vote requests to all other voters."""
 
     def __init__(self, state: RaftState, now: float, *, presuming: bool, leader_gone: bool) -> None:
-        """Sends the requests.
+        """Sends the requests to all other voters. Nonvoters are not asked, and do not count.
 
-        `presuming`: servers that do not know pre-votes count as agreeing if nobody refuses.
-        `leader_gone`: the leader's process has ended. Voters that have not noticed may refuse, so it is
-        enough if a majority answers at all, which shows that this server is not cut off.
+        `presuming` lets unaware servers count as agreeing. It is False for some rounds after this server was
+        cut off or suspended, so that a living leader can find it first. `leader_gone` says that the leader's
+        process has ended.
         """
         self._state = state
         self._presuming = presuming
@@ -109,7 +126,13 @@ class PreVote:
 
     @property
     def won(self) -> bool:
-        """True if an election may begin."""
+        """True if an election may begin. That needs one of these:
+
+        - A majority has granted the pre-vote.
+        - The leader is gone, and a majority has responded in any way, which shows that we are not cut off.
+        - We are `presuming`, and those that grant or are unaware form a majority. Nobody may have refused,
+          and each other voter must have responded, have failed, or have missed the deadline.
+        """
         if self._is_majority(self._granting) or (self.leader_gone and self.majority_responded):
             return True
         if not self._presuming or self._refusing or self._awaited:

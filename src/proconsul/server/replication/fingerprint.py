@@ -1,7 +1,12 @@
 """Recognises the cluster that answers as the primary datacenter (ADR 17).
 
-Consul has no cluster ID that always exists, so the fingerprint consists of values that a snapshot keeps and
-a new cluster generates anew. It protects against accidents. It does not authenticate the primary.
+Replication deletes every row that the primary lacks. If the primary was set up anew under the same name, a
+secondary would delete all its ACLs and intentions. So a secondary stores a *fingerprint* of the primary, and
+copies nothing from a cluster with another one.
+
+Consul has no cluster ID that always exists. The fingerprint therefore consists of values that a snapshot
+keeps, and that a new cluster generates anew. A restored primary passes, and an empty one does not. This
+protects against accidents, and does not authenticate the primary.
 """
 
 from __future__ import annotations
@@ -43,7 +48,18 @@ class Fingerprint(Struct, frozen=True):
         return bool(self.root_ids or self.acls_created_ns)
 
     def mismatch(self, seen: Fingerprint) -> Refusal | None:
-        """Returns why `seen` is another cluster, or None if it is this one."""
+        """Returns why `seen` is another cluster than this known one, or None. The first matching row decides:
+
+            situation                                 it is the same cluster
+            both have a cluster ID, and they differ   no
+            both have ACLs                            if those were created at the same time
+            the known one has CA roots                if `seen` has one of them
+            the known one has ACLs                    no
+            the known one has `fallback_ids`          if `seen` has one of them
+            otherwise                                 yes, since nothing is known that could differ
+
+        An equal cluster ID proves nothing, because a configuration file can fix it.
+        """
         if self.cluster_id and seen.cluster_id not in ("", self.cluster_id):
             return Refusal(
                 f"its trust domain is {seen.cluster_id}.consul, not {self.cluster_id}.consul"
@@ -61,13 +77,22 @@ class Fingerprint(Struct, frozen=True):
         return None
 
     def is_same_federation(self, other: Fingerprint) -> bool:
-        """Compares the parts that all datacenters share, and that a promotion keeps."""
+        """Returns True if the fingerprints of two datacenters show that they belong to one federation.
+
+        If both have ACLs, the time of their creation alone decides. Otherwise both need the same cluster ID,
+        which must not be empty. Roots and servers are not compared, because a promotion changes them.
+        """
         if self.acls_created_ns and other.acls_created_ns:
             return self.acls_created_ns == other.acls_created_ns
         return bool(self.cluster_id) and self.cluster_id == other.cluster_id
 
     def updated(self, seen: Fingerprint) -> Fingerprint:
-        """Adds a later view of the same cluster. Old roots stay, since a restore can bring them back."""
+        """Returns this fingerprint with a later view of the same cluster added.
+
+        Empty values in `seen` do not erase the cluster ID or the time. The last 128 roots stay, since a
+        restore can bring an old one back. The `fallback_ids` become those of `seen`, or none once that has a
+        CA or ACLs.
+        """
         return Fingerprint(
             seen.cluster_id or self.cluster_id,
             tuple(dict.fromkeys(self.root_ids + seen.root_ids))[-_ROOTS_MAX:],
@@ -81,7 +106,11 @@ FINGERPRINT = Record("primary-fingerprint", Fingerprint, is_portable=True)
 
 
 def stored_fingerprint(store: Store) -> Fingerprint:
-    """Returns the cluster that this datacenter follows. Until one is stored, its own data identify it."""
+    """Returns the fingerprint of the primary that this datacenter follows.
+
+    Until one is stored, it is derived from the data that were copied: the active root, or else the anonymous
+    token.
+    """
     if stored := store.metadata.get(FINGERPRINT).value:
         return stored
     if active := store.connect.active_root().value:
@@ -91,7 +120,7 @@ def stored_fingerprint(store: Store) -> Fingerprint:
 
 
 def federation_fingerprint(store: Store) -> Fingerprint:
-    """Returns the part of the fingerprint that a promotion keeps. It replaces the roots and the servers."""
+    """Returns the parts that a promotion keeps: the cluster ID, and the time of the ACLs' creation."""
     known = stored_fingerprint(store)
     if store.metadata.get(FINGERPRINT).value:
         return Fingerprint(known.cluster_id, acls_created_ns=known.acls_created_ns)
