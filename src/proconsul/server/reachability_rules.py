@@ -7,14 +7,14 @@ off:
 
     a change is refused if afterwards                                   because
     the primary or a relay is outbound-only or often offline            others must always reach it
-    a Kubernetes cluster is outbound-only, or is a relay while any      its gateways have no tunnels
-      site is outbound-only
+    a Kubernetes cluster is outbound-only                               its gateways open no tunnels
+    a Kubernetes cluster is a relay, and any site is outbound-only      its gateways accept no tunnels
     none of the previous relays remains, and a site is outbound-only    that site can learn of a new
       both before and after                                             relay only through an old one
 
 For example, to move an outbound-only site from the relay `r1` to `r2`, first name both, and then only `r2`.
 
-The first two rules look only at the datacenters for which the change newly causes that fault. A split or a
+The first three rules look only at the datacenters for which the change newly causes that fault. A split or a
 forced promotion may have left such a fault, and an operator can then repair it step by step.
 """
 

@@ -101,14 +101,14 @@ class Choices:
     def sharing(self, datacenter: str, holders: Set[str], by_hand: Set[str]) -> Choices:
         """Returns the choices after `-shared` in a datacenter. It becomes shared, and is no longer separate.
 
-        Other holders that have yet to choose stay undecided. If `shared` was None, the list begins with the
-        holders that were neither undecided nor separate. Nothing changes if the datacenter is a holder and
-        shared already.
+        Other holders that have yet to choose stay undecided. If `shared` was None and there was a single
+        holder, which had nothing to choose, the list begins with it. Nothing changes if the datacenter is a
+        holder and shared already.
 
         `by_hand` are the datacenters whose instances were registered without `services add`. No command runs
-        there, so they cannot choose. Such a datacenter becomes shared too, but only if it is the only other
-        one that has the name and is not separate. With `by_hand` of `dc2`, `-shared` in `dc1` thus lists
-        both, unless `dc3` also has the name.
+        there, so they cannot choose. Leave out the separate datacenters. If just one other datacenter then
+        has the name, and it is in `by_hand`, it becomes shared too. With `by_hand` of `dc2`, `-shared` in
+        `dc1` thus lists both, unless `dc3` also has the name.
         """
         if datacenter in holders and datacenter in (self.shared or ()):
             return self  # Repeating a command must not take in a namesake that has appeared since.

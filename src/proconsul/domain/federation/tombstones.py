@@ -256,8 +256,8 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         """Returns True if a merge drops this revocation, because a tombstone has taken its place.
 
         A subject with a slash, such as `INVITATION/ENROLMENT` or `ENROLMENT/SERVICE`, is a note about a
-        machine, and goes with that enrolment. A scoped tombstone covers only a subject with its branch's
-        scope.
+        machine. It is dropped if the enrolment, on whichever side of the slash, has a tombstone. A scoped
+        tombstone covers only a subject with its branch's scope.
         """
         if row.kind is Revoked.SIGNER or row.is_permanent or row.id == UNLISTED_KEYS.id:
             return False

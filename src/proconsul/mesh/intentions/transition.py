@@ -43,10 +43,12 @@ def stages(old: Stored, new: Stored) -> Iterator[Stored]:
     Reach each state by writing entries, then changing rows, and then deleting entries. The stages are:
 
     1. The old intentions, with the rows of the affected destinations moved into entries. No decision changes.
-    2. Only if `*` and another destination are both touched: the same with the `_strictest` entry for `*`, and
-       then the new intentions with that entry.
-    3. The new intentions, with the rows of the affected destinations in entries.
-    4. The same with all new rows, so that only the entries remain to be changed.
+    2. The old intentions, with the `_strictest` entry for `*`.
+    3. The new intentions, with that same entry for `*`.
+    4. The new intentions, with the rows of the affected destinations in entries.
+    5. The same with all new rows, so that only the entries remain to be changed.
+
+    Stages 2 and 3 are passed only if `*` and another destination are both touched.
     """
     gone, changed = difference(old.entries, new.entries)
     by_entry = {go_lower(entry.name) for entry in (*gone, *changed)}
