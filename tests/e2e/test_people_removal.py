@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 from pathlib import Path
 
@@ -17,7 +18,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.
 
 REMOVAL_S = 30
 SAVED_CALL = """python3 -S -c '
-import json, socket, ssl, sys
+import json, os, socket, ssl, sys
 leaf = json.load(open(sys.argv[1]))
 with open("saved.pem", "w") as file:
     file.write(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
@@ -27,7 +28,10 @@ context.set_alpn_protocols(sys.argv[2:])
 try:
     with context.wrap_socket(socket.create_connection(("10.9.0.1", 8443), 9), server_hostname=name) as call:
         call.send(b"saved\\n")
-        print(call.recv(99) or "refused")
+        print(call.recv(99) or "refused", flush=True)
+        if "HOLD" in os.environ:
+            call.settimeout(None)
+            call.recv(99)
 except OSError as error:
     print("refused", error)
 '"""
@@ -86,3 +90,40 @@ def test_her_open_connection_ends_and_her_saved_certificate_is_refused(tmp_path:
         assert "refused" in desk.run(f"{SAVED_CALL} ada.json")
         assert "shop2 saved" in desk.run(f"{SAVED_CALL} bob.json {hints}")
         assert "shop2 hello" in desk.run(f"echo hello | {_dial('bob')}")
+
+
+def test_her_connection_ends_although_the_site_that_has_signed_is_away(tmp_path: Path) -> None:
+    peers.namespaces()
+    call = f"{SAVED_CALL} ada.json {' '.join(caller_hints('people', 'dc3'))}"
+    with some_machines(tmp_path, (1, 2, 3), only_gateways()) as shells:
+        hub = Node(shells[0], "dc1", "s1", "server,gateway")
+        shop = Node(shells[1], "shop2", "box", "server,gateway")
+        signer = Node(shells[2], "dc3", "u1", "server,gateway")
+        for shell in shells:
+            shell.types(f"PATH={Path(peers.envoy()).parent}:$PATH")
+        assert not hub.set_up()
+        hub.run("export CONSUL_HTTP_TOKEN=$(cat own/config/tokens/management)")
+        hub.wait_until_ready()
+        _join(hub, shop, "-branch -outbound-only -service ssh")
+        _join(hub, signer, "-full -role server -role gateway")
+        shop.run(f"{ECHO} > echo.log 2>&1 &")
+        _add(shop, "ssh -port 2222 -protocol tcp")
+        for site in "dc1", "dc3":
+            hub.run(f"proconsul intention create dc:{site}/people ssh")
+        hub.run("proconsul people add -role dial bob > bob.token")
+        secret = hub.run("proconsul people add -role dial ada 2> /dev/null").strip()
+        signer.run(f"echo {secret} > ada.token")
+        signer.until(f"{SAVE} ada")
+        shutil.copy(signer.shell.directory / "ada.json", hub.shell.directory)
+        hub.until(call, "shop2 saved")
+        hub.until(f"echo ready | {_dial('bob')}", "shop2 ready")
+        signer.stop()
+
+        hub.run(f"(HOLD=1 {call}; echo has ended) > session 2>&1 &")
+        assert "has ended" not in hub.until("cat session", "shop2 saved")
+        began = time.monotonic()
+        assert "Not yet: dc3" in hub.run("proconsul people remove ada")
+        hub.until("cat session", "has ended")
+        assert time.monotonic() - began < REMOVAL_S
+        hub.until(f"echo hello | {_dial('bob')}", "shop2 hello")
+        assert "refused" in hub.run(call)

@@ -21,7 +21,6 @@ from msgspec.structs import asdict
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
-from proconsul.domain.federation.removed_people import removals_of
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import json_client
@@ -262,11 +261,6 @@ def people(server: Machine, name: str) -> None:
     call(branch, "Federation.ReportDial", token=token, service="people", target="ssh")
     send(branch, "POST", "acl/logout", token=token)
     call(server, "People.Remove", name=name)
-    removed = removals_of(server.agent.core.server.context.membership.refresh(), name)
-    method = METHODS["People.CutOffBranch"]
-    report = method.request(datacenter="dc1", name=name, at_ns=removed.latest_ns)
-    sending = branch.agent.core.server.context.call_datacenter(method, "dc1", report)
-    assert branch.wait(sending, unit="agent")
 
 
 def leadership(server: Machine, _name: str) -> None:

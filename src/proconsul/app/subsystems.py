@@ -23,6 +23,7 @@ from proconsul.federation.branch_lookups.endpoint import branch_lookups
 from proconsul.federation.membership.confinement import confinement
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
+from proconsul.federation.membership.removed_people import removed_people
 from proconsul.federation.primary.following import replication
 from proconsul.federation.primary.promotion.endpoints import Promotions, promotion
 from proconsul.federation.primary.promotion.handover import catch_up
@@ -96,6 +97,7 @@ def subsystems(
         replication(context, replicators),
         synchronisation(context, replicators, publisher),
         arrival(context, network.router, federation.sites, publisher, federation.spreader.spread),
+        removed_people(context, network.router, federation.sites),
         gossip_keys(context, network.gossip.lan, cluster.routes),
         federation.condition.subsystem(),
         federation.recovery.subsystem(),

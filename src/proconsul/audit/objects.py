@@ -131,7 +131,6 @@ FIELDS: dict[type, str] = {
     machines.RevokeRequest: "target node force keep_invitation keep_connections dry_run",
     machines.RevocationReport: "refusal machine.keys invitation=closed_invitation confirmed",
     people.RemovePersonRequest: "name keep_connections dry_run",
-    people.BranchCutoffRequest: "name",
     agent_ca.RotateRequest: "skip",
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",

@@ -105,7 +105,7 @@ ELSEWHERE = {
     "Machines.Withdraw",
     "People.List",
     "People.Remove",
-    "People.CutOffBranch",
+    "People.Certified",
     "Federation.Arrival",
     "Federation.Confine",
     "Federation.Obstacles",

@@ -29,30 +29,12 @@ from tests.sim.federation.layouts import (
 )
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall, stolen_leaf
-from tests.support.simulation.machine import Machine
+from tests.support.simulation.people import LEAF, add, delete_token, leaf_of
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 
 ENDED_S = 5
 PEOPLE = source_hint("people")
-LEAF = "/v1/agent/connect/ca/leaf"
-
-
-def add(machine: Machine, arguments: str) -> str:
-    """Returns the secret of a new token."""
-    return machine.run(f"people add -wait 10s {arguments}").splitlines()[0]
-
-
-def leaf_of(machine: Machine, secret: str, identity: str = "people") -> IssuedCert:
-    leaf = machine.get(
-        f"{LEAF}/{identity}", machine.federation.secret_in(machine.datacenter, secret)
-    )
-    return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
-
-
-def delete_token(server: Machine, secret: str) -> None:
-    """Has the effect of a logout."""
-    server.run(f"acl token delete -id {server.get('/v1/acl/token/self', secret)['AccessorID']}")
 
 
 @starts_from(clients_in_both)

@@ -26,7 +26,12 @@ from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_fla
 from proconsul.domain.acl.people import NAME, description_of
 from proconsul.domain.acl.ready_roles import READY_ROLES, ROLE_PREFIX, ReadyRole, dialling_role
 from proconsul.domain.acl.types import IDENTITY_NAME, POLICY_MANAGEMENT_ID
-from proconsul.domain.mesh.ca.people import PersonList, PersonRemovalReport, PersonSummary
+from proconsul.domain.mesh.ca.people import (
+    CONFIRMATION_S,
+    PersonList,
+    PersonRemovalReport,
+    PersonSummary,
+)
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
 
@@ -129,7 +134,8 @@ def _cells(person: PersonSummary) -> list[str]:
 def remove(parsed: Parsed) -> int:
     """Deletes a person's tokens, and makes proxies refuse her certificates. It closes the open
     connections of every identity for which she has had a certificate, also those of her
-    colleagues. It needs acl = "write", and the primary must be reachable.
+    colleagues. If a full member is away, it closes those of all identities. It needs
+    acl = "write", and the primary must be reachable.
 
     $ proconsul people remove ada
     """
@@ -159,8 +165,10 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     known = f" The primary knows of: {', '.join(person.identities)}." if person.identities else ""
     return (
         f"This closes the OPEN CONNECTIONS of every identity for which {person.name} has had a certificate,\n"
-        "also those of colleagues and those that a wildcard allows. If a branch has signed one, all\n"
-        "connections from there to other sites are closed, too. The others can connect again immediately.\n"
+        "also those of colleagues and those that a wildcard allows. If a branch has signed one, or does not\n"
+        f"confirm the removal in {CONFIRMATION_S} s, all connections from there to other sites are closed.\n"
+        "If a full member does not confirm it, ALL CONNECTIONS OF THE MESH are closed, because it may have\n"
+        "signed for any identity. The others can connect again immediately.\n"
         f"-keep-connections avoids that.{printable(known)}"
     )
 

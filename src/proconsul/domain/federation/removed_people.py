@@ -7,6 +7,7 @@ reports them.
     person/NAME/TIME                             her tokens until TIME (Unix ns) and their leaves have ended
     person/NAME/TIME/service/IDENTITY            the removal closes the connections of this identity
     person/NAME/TIME/branch/BRANCH/INCARNATION   the removal closes the connections from this branch
+    person/NAME/TIME/settled                     the primary has written the cutoffs for all other sites
 """
 
 from __future__ import annotations
@@ -52,6 +53,10 @@ class PersonRemoval(NamedTuple):
     def cutoff_of_branch(self, branch: str, incarnation: int) -> Revocation:
         return self._row(f"/branch/{branch}/{incarnation}")
 
+    def settlement(self) -> Revocation:
+        """Returns the row that says that no site remains to be asked about this removal."""
+        return self._row("/settled")
+
     def _row(self, suffix: str, reason: str = "") -> Revocation:
         subject = f"person/{self.name}/{self.at_ns}{suffix}"
         return Revocation(Revoked.TOKEN, subject, self.at_ns // 10**9, reason)
@@ -77,6 +82,26 @@ def removals_of(record: Membership, name: str) -> RemovedPerson:
     closes = {int(row.subject.rpartition("/")[2]): row.reason != _KEEPS for row in rows}
     closed_ns = max(filter(closes.get, closes), default=0)
     return RemovedPerson(person_tag(name), tuple(sorted(closes)[-REMOVALS_MAX:]), closed_ns)
+
+
+def unsettled_removals(record: Membership) -> list[PersonRemoval]:
+    """Returns the removals that close connections, and about which the primary has yet to ask the sites."""
+    names = filter(None, grouped(record.revocations, removed_name))
+    removals = (
+        PersonRemoval(removed_name(row), int(row.subject.rpartition("/")[2]))
+        for row in lookup(record.revocations, removed_name, *names)
+        if row.reason != _KEEPS
+    )
+    return sorted(row for row in removals if row.settlement().id not in record.revocations)
+
+
+def closed_identities(record: Membership, removal: PersonRemoval, here: str) -> set[str]:
+    """Returns the identities whose connections this removal, or a later one of hers, has closed."""
+    return {
+        unquote(row["service"])
+        for row in _cutoffs(record, here)
+        if row["service"] and row["name"] == removal.name and int(row["at_ns"]) >= removal.at_ns
+    }
 
 
 def latest_removed(record: Membership) -> tuple[RemovedPerson, ...]:

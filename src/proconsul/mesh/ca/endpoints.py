@@ -244,6 +244,7 @@ def certificate_authority(
             ca.sign_intermediate,
             attribute=by_sender,
         ),
+        Endpoint(methods.PEOPLE_CERTIFIED, Cost.ROWS, ca.people.certified, needs_token=False),
         Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
     ]
     if not context.config.connect.enabled:

@@ -1,7 +1,8 @@
 """Marks and shortens the leaves of people, and closes their connections after a removal (ADR 97).
 
 Each datacenter notes the identities for which it signs. So neither a sign-in nor a leaf sends anything to
-other sites, and the note is still there after the person has logged out.
+other sites, and the note is still there after the person has logged out. After a removal, the primary
+asks for it (`federation.membership.removed_people`).
 """
 
 from __future__ import annotations
@@ -16,13 +17,19 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
-from proconsul.domain.federation.removed_people import PersonRemoval
-from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, BranchCutoffRequest, CertifiedPerson
+from proconsul.domain.federation.removed_people import PersonRemoval, closed_identities
+from proconsul.domain.mesh.ca.anchors import RemovedPerson
+from proconsul.domain.mesh.ca.people import (
+    CERTIFIED_PEOPLE,
+    CertifiedIdentities,
+    CertifiedPerson,
+    CertifiedRequest,
+)
 from proconsul.mesh.ca.anchors import AnchorView
 from proconsul.mesh.ca.requesters import with_certified_name
 from proconsul.mesh.ca.signing import PersonalLimits
-from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
+from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 
 LEAF_LIFE_NS = 59 * 60 * 10**9
@@ -67,9 +74,7 @@ class PersonalLeaves:
         if refusal := context.raft_servers().refusal(Capability.PEOPLE, "cannot remove people"):
             raise DomainError(refusal.reason)
         name = person_of(token)
-        removals = self._anchors.query().value.removals_of(name)
-        if removals.times_ns and token.created_ns <= removals.latest_ns:
-            raise PermissionDeniedError(f"{name} was removed: see `proconsul people list`")
+        removals = self._removals_before(token)
 
         def extended(earlier: CertifiedPerson | None) -> CertifiedPerson:
             known = earlier or CertifiedPerson(name, closed_ns=removals.closed_ns)
@@ -81,36 +86,51 @@ class PersonalLeaves:
             )
 
         await context.update_record(CERTIFIED_PEOPLE, extended, name)
+        self._removals_before(
+            token
+        )  # Meanwhile, we may have confirmed a removal without this note.
         ends_ns = context.unix_ns() + LEAF_LIFE_NS
         return PersonalLimits(removals.marker, min(ends_ns, token.expires_ns or ends_ns))
 
+    def _removals_before(self, token: ACLToken) -> RemovedPerson:
+        """Returns the removals of a token's owner. Raises `PermissionDeniedError` if one has ended it."""
+        name = person_of(token)
+        removals = self._anchors.query().value.removals_of(name)
+        if removals.times_ns and token.created_ns <= removals.latest_ns:
+            raise PermissionDeniedError(f"{name} was removed: see `proconsul people list`")
+        return removals
+
+    async def certified(self, request: CertifiedRequest, _call: Call) -> CertifiedIdentities:
+        """Returns the identities of a removed person, from her note or from the cutoffs that replace it."""
+        context = self._context
+        await context.consistent_read()
+        if self._anchors.query().value.removals_of(request.name).latest_ns < request.at_ns:
+            return CertifiedIdentities()
+        removal = PersonRemoval(request.name, request.at_ns)
+        identities = closed_identities(context.membership.refresh(), removal, context.datacenter)
+        note = context.store.metadata.get(CERTIFIED_PEOPLE, request.name).value
+        if note and note.closed_ns < request.at_ns:
+            identities.update(note.identities)
+        return CertifiedIdentities(tuple(sorted(identities)), is_final=True)
+
     async def close_removed_forever(self) -> None:
-        """Publishes the identities of each removed person, which closes their open connections."""
+        """Commits a cutoff for each identity of each removed person, which closes its open connections.
+
+        The cutoffs of a branch count only inside it, because it must not close the connections of other
+        sites' services.
+        """
         context = self._context
         while True:
             watch = context.store.metadata.version().watch
             for person in context.store.metadata.all(CERTIFIED_PEOPLE).value:
                 closed_ns = self._anchors.query().value.removals_of(person.name).closed_ns
                 if closed_ns > person.closed_ns:
-                    await self._close(PersonRemoval(person.name, closed_ns), person.identities)
+                    removal = PersonRemoval(person.name, closed_ns)
+                    cutoffs = map(removal.cutoff_of_service, person.identities)
+                    await context.membership.commit(*cutoffs)
                     settle = partial(_after_closing, closed_ns)
                     await context.update_record(CERTIFIED_PEOPLE, settle, person.name)
             await next_change([watch])
-
-    async def _close(self, removal: PersonRemoval, identities: tuple[str, ...]) -> None:
-        """Commits a cutoff for each identity.
-
-        The cutoffs of a branch count only inside it, because it must not close the connections of other
-        sites' services. So a branch also asks the primary to close its own connections to other sites.
-        """
-        context = self._context
-        await context.membership.commit(*map(removal.cutoff_of_service, identities))
-        if context.is_branch:
-            primary = context.config.identity.primary_datacenter
-            request = BranchCutoffRequest(
-                datacenter=primary, name=removal.name, at_ns=removal.at_ns
-            )
-            await context.call_datacenter(methods.PEOPLE_CUT_OFF_BRANCH, primary, request)
 
 
 def _after_closing(closed_ns: int, person: CertifiedPerson | None) -> CertifiedPerson | None:

@@ -26,6 +26,7 @@ from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
+    Access,
     BranchAccess,
     Empty,
     Method,
@@ -85,8 +86,8 @@ PEOPLE_LIST = Method("People.List", o.DCSpecificRequest, people.PersonList, Rout
     capability=Capability.PEOPLE, is_synchronous=False)
 PEOPLE_REMOVE = write("People.Remove", people.RemovePersonRequest, people.PersonRemovalReport,
     Routing.PRIMARY, owner=Owner.PRIMARY)
-PEOPLE_CUT_OFF_BRANCH = write("People.CutOffBranch", people.BranchCutoffRequest, bool, owner=Owner.DATACENTER,
-    branch=BranchAccess("Closes its own connections to other sites, once for each removal of a person."))
+PEOPLE_CERTIFIED = Method("People.Certified", people.CertifiedRequest, people.CertifiedIdentities,
+    access=Access.SERVERS, capability=Capability.PEOPLE, is_synchronous=False)
 
 DISCOVERY_CHAIN_GET = Method("DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse,
     timer="consul.discovery_chain.get")

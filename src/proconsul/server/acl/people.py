@@ -16,7 +16,6 @@ from proconsul.domain.acl import oidc
 from proconsul.domain.acl.people import NAME, person_of
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.removed_people import PersonRemoval, removals_of
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import people as p
@@ -62,22 +61,6 @@ class _People:
             await self._commit(name, tokens, closes=not request.keep_connections)
             log.warning("an operator removed a person: name=%s", name)
         return report
-
-    async def cut_off_branch(self, request: p.BranchCutoffRequest, call: Call) -> bool:
-        """Closes the connections from the calling branch, which has signed leaves for a removed person.
-
-        Returns False unless the request names a recorded removal that closes connections. That limits the
-        number of rows that a branch can add to the record.
-        """
-        if not call.branch:
-            raise PermissionDeniedError("only a branch reports its own connections")
-        record = self._context.membership.refresh()
-        removal = PersonRemoval(request.name, request.at_ns)
-        if record.revocations.get(removal.row().id) != removal.row():
-            return False
-        incarnation = record.roles.incarnation(call.branch)
-        await self._context.membership.commit(removal.cutoff_of_branch(call.branch, incarnation))
-        return True
 
     async def _commit(self, name: str, tokens: Sequence[ACLToken], *, closes: bool) -> None:
         """Records the removal, and then deletes her tokens.
@@ -133,7 +116,4 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     return [
         Endpoint(methods.PEOPLE_LIST, Cost.ROWS, people.list_all, system.check),
         Endpoint(methods.PEOPLE_REMOVE, Cost.WRITE, people.remove, system.check),
-        Endpoint(
-            methods.PEOPLE_CUT_OFF_BRANCH, Cost.WRITE, people.cut_off_branch, needs_token=False
-        ),
     ]

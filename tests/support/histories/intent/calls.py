@@ -62,6 +62,8 @@ class Site:
     """`People.removed` when the site was last present."""
     closed_tokens: set[str] = field(default_factory=set)
     """Likewise `People.closed`."""
+    total_cutoffs: int = 0
+    """Likewise `People.total_cutoffs`."""
     snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
 
 

@@ -9,6 +9,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
+from proconsul.domain.federation.removed_people import unsettled_removals
 from tests.support.histories.intent.calls import CALLS, SERVICES
 from tests.support.histories.intent.model import DIRECTORIES, Model, content_of
 from tests.support.histories.intent.policy import MESH, SHARES, Content
@@ -22,6 +23,8 @@ from tests.support.simulation.services import AddedService
 DONE = Result(0, "")
 """The result of a step that runs no command, or asserts that its commands succeed."""
 SETUP_TRIES = 8
+CUTOFF_S = 3
+"""How long a cutoff takes to reach the proxies of all present sites."""
 KINDS = ("service-intentions", "shared-keys", MESH)
 
 
@@ -170,7 +173,14 @@ class Commands:
         return self._run(self._federation.primary, "acl", "token", "delete", "-id", accessor)
 
     def remove_person(self, at: str, person: str, *flags: str) -> Result:
-        return self._run(at, "people", "remove", *flags, person)
+        result = self._run(at, "people", "remove", *flags, person)
+        # The model closes connections in this step, but the primary first waits for absent sites.
+        federation = self._federation
+        membership = federation.leader(federation.primary).agent.core.server.context.membership
+        if unsettled_removals(membership.current):
+            federation.until(lambda: not unsettled_removals(membership.current))
+            federation.sleep(CUTOFF_S)
+        return result
 
     # -- machines
 

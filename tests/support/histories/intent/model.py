@@ -190,6 +190,15 @@ class Model:
         self.people.removed.update(tokens)
         if "-keep-connections" not in flags:
             self.people.closed.update(tokens)
+            for site in self.sites.values():
+                if site.absence not in ("", "removed"):
+                    self._assume_the_worst(site)
+
+    def _assume_the_worst(self, absent: Site) -> None:
+        """A site that does not confirm a removal may have signed for her as any identity."""
+        self._cut_off(absent, ())
+        if not absent.is_branch:
+            self.people.total_cutoffs += 1
 
     def accepts(self, site: Site, personal_token: str) -> bool:
         return personal_token in site.policy.personal_tokens - site.removed_tokens
@@ -199,6 +208,9 @@ class Model:
         news = self.people.closed - site.closed_tokens
         if any((token, site.name) in self.people.certificates for token in news):
             self._cut_off(site, ())
+        if site.total_cutoffs < self.people.total_cutoffs:
+            self.calls.allow_to_end(lambda route: site.name in (route.origin, route.target))
+        site.total_cutoffs = self.people.total_cutoffs
         site.removed_tokens = set(self.people.removed)
         site.closed_tokens = set(self.people.closed)
 

@@ -18,6 +18,8 @@ class People:
     """The tokens that a removal has ended, together with their certificates."""
     closed: set[str] = field(default_factory=set)
     """Those of them whose removal closes connections."""
+    total_cutoffs: int = 0
+    """How often a removal has closed all connections, because a full member was away."""
     certificates: list[tuple[str, str]] = field(default_factory=list)
     """The token and the signing site of each saved certificate."""
 

@@ -33,7 +33,7 @@ NOT_SHARED = {
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
     "Machines.Declare", "Machines.Revoke", "Machines.Withdraw", "Peering",
-    "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys", "People.CutOffBranch",
+    "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
     "Federation.ReportDial",
     # Each datacenter publishes its state again.
     "FederationState.Apply",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import get_args
 from uuid import uuid4
 
@@ -20,6 +21,7 @@ from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedIdentities, CertifiedPerson
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from tests.support.single_server import call, error_of, leading_server, new_token
@@ -79,6 +81,17 @@ async def test_a_removal_names_her_provider_as_long_as_its_auth_method_exists() 
         for name in "bob", "ada", "unknown":  # Bob has never signed in, but may have an account.
             assert (await call(server, "People.Remove", name=name)).providers == ("sso",)
         assert not (await call(server, "People.List")).people
+
+
+async def test_a_site_confirms_a_removal_only_once_it_knows_of_it() -> None:
+    async with leading_server() as server:
+        await server.context.put_record(CERTIFIED_PEOPLE, CertifiedPerson("ada", ("db",)), "ada")
+        await server.context.put_record(CERTIFIED_PEOPLE, CertifiedPerson("bob", ("web",)), "bob")
+        confirm = partial(call, server, "People.Certified", name="ada", at_ns=200)
+        await server.context.membership.commit(PersonRemoval("ada", 100).row())
+        assert not (await confirm()).is_final
+        await server.context.membership.commit(PersonRemoval("ada", 200).row())
+        assert await confirm() == CertifiedIdentities(("db",), is_final=True)
 
 
 @pytest.mark.parametrize(("created_ns", "is_revoked"), [(50, True), (200, True), (201, False)])

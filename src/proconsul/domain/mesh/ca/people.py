@@ -5,8 +5,11 @@ from __future__ import annotations
 from msgspec import Struct
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.options import WriteRequest
+from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
+
+CONFIRMATION_S = 10
+"""How long a site has to confirm a removal. One removal may wait for another, and both must fit into 30 s."""
 
 
 class CertifiedPerson(Struct, frozen=True):
@@ -66,9 +69,17 @@ class PersonRemovalReport(GoStruct, frozen=True):
     """The datacenters with servers that do not enforce the removal."""
 
 
-class BranchCutoffRequest(WriteRequest, frozen=True):
-    """A branch reports that it has signed leaves for the person who was removed at `at_ns`."""
+class CertifiedRequest(QueryOptions, frozen=True):
+    """The request of `People.Certified`, about the person who was removed at `at_ns`."""
 
     datacenter: str = ""
     name: str = ""
     at_ns: int = 0
+
+
+class CertifiedIdentities(GoStruct, frozen=True):
+    """The identities for which a datacenter may have signed leaves of a removed person."""
+
+    identities: tuple[str, ...] = ()
+    is_final: bool = False
+    """True if it knows of the removal, and therefore signs no more for her earlier tokens."""

@@ -1,0 +1,107 @@
+"""Closes a removed person's connections on behalf of the sites that may have signed for her (ADR 97).
+
+Only the signing site knows for which identities she has had leaves, and it may be away. So the primary asks
+every site after a removal, and assumes the worst of one that stays silent:
+
+    site          responds with identities       stays silent
+    full member   closes those identities        closes all identities
+    branch        closes the calls from there    closes the calls from there
+
+Her roles cannot narrow that down. Her tokens may be deleted, their roles may have been edited, and an
+administrator can dial as any service. The rows are in the record, so a new leader or primary continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.removed_people import PersonRemoval, unsettled_removals
+from proconsul.domain.mesh.ca.people import CONFIRMATION_S, CertifiedRequest
+from proconsul.domain.mesh.intentions.types import WILDCARD
+from proconsul.federation.transport.sites import SiteRoster
+from proconsul.rpc import methods
+from proconsul.runtime.scope import run_concurrently
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+RETRY_S = 1.0
+
+
+class _RemovalSettler:
+    """Runs on the primary's leader. It makes no calls while all removals are settled."""
+
+    def __init__(self, context: ServerContext, router: Router, sites: SiteRoster) -> None:
+        self._context = context
+        self._router = router
+        self._sites = sites
+
+    async def settle_forever(self) -> None:
+        membership = self._context.membership
+        while True:
+            record = membership.refresh()
+            await run_concurrently("removed-people", map(self._settle, unsettled_removals(record)))
+            await membership.next_change(record)
+
+    async def _settle(self, removal: PersonRemoval) -> None:
+        names = filter(self._may_sign, sorted(self._sites.others()))
+        await run_concurrently("signers", (self._close_for(name, removal) for name in names))
+        await self._context.membership.commit(removal.settlement())
+
+    def _may_sign(self, site: str) -> bool:
+        """Returns False if all servers of a site are known to be too old to sign for people."""
+        servers = self._router.servers(site)
+        return not servers or any(row.is_listed or row.has(Capability.PEOPLE) for row in servers)
+
+    async def _close_for(self, site: str, removal: PersonRemoval) -> None:
+        """Commits the cutoffs for one site. A branch's response can close only its own connections."""
+        if not (identities := await self._identities_at(site, removal)):
+            return
+        membership = self._context.membership
+        if membership.roles.is_branch(site):
+            incarnation = membership.roles.incarnation(site)
+            await membership.commit(removal.cutoff_of_branch(site, incarnation))
+        else:
+            await membership.commit(*map(removal.cutoff_of_service, identities))
+
+    async def _identities_at(self, site: str, removal: PersonRemoval) -> tuple[str, ...]:
+        """Returns the identities for which a site has signed her leaves, or `*` if it does not say."""
+        request = CertifiedRequest(datacenter=site, name=removal.name, at_ns=removal.at_ns)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONFIRMATION_S):
+                while (identities := await self._request(request)) is None:  # noqa: ASYNC110 - it is remote
+                    await asyncio.sleep(RETRY_S)
+                return identities
+        log.warning(
+            "a site has not confirmed the removal of a person, so all connections for which it may have"
+            " signed are closed: datacenter=%s name=%s",
+            site,
+            removal.name,
+        )
+        return (WILDCARD,)
+
+    async def _request(self, request: CertifiedRequest) -> tuple[str, ...] | None:
+        """Returns None if the call fails, or if the site could still sign for her."""
+        try:
+            response = await self._context.call_datacenter(
+                methods.PEOPLE_CERTIFIED, request.datacenter, request
+            )
+        except UnknownMethodError:
+            return ()  # A site with an older server signs for no person.
+        except ProconsulError:
+            return None
+        return response.identities if response.is_final else None
+
+
+def removed_people(context: ServerContext, router: Router, sites: SiteRoster) -> Subsystem:
+    """Returns the subsystem with the primary's routine. Without the managed CA, no person gets a leaf."""
+    settle = _RemovalSettler(context, router, sites).settle_forever
+    routines = {"removed-people": settle} if context.config.agent_ca.enabled else {}
+    return Subsystem([], primary_routines=routines)
