@@ -231,9 +231,10 @@ class SingleCall:
         with suppress(ApiError):
             check = calls.intention.check(source=source, destination=route.service, stale=True)
             if not (await self._agent.execute(check)).allowed:
+                # The check does not say whether an intention denies it. `-replace` works in either case.
                 return (
                     "no intention allows the call."
-                    f" Allow it with `proconsul intention create "
+                    " Allow it with `proconsul intention create -replace "
                     f"{command_word(source)} {command_word(route.service)}`."
                 )
         return None
