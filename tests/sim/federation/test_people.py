@@ -118,6 +118,22 @@ def test_a_removal_can_keep_connections_and_outlasts_a_restore(federation: Feder
 
 
 @starts_from(one_server)
+def test_a_restore_revives_no_deleted_token_that_a_fast_clock_has_dated_after_her_removal(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.clock_offset_s = 3600
+    ada = add(s1, "-role dial ada")
+    s1.clock_offset_s = 0
+    snapshot = federation.snapshot("dc1")
+    delete_token(s1, ada)
+    s1.run("people remove ada")
+    s1.run(f"snapshot restore {snapshot}")
+    assert s1.http("GET", "/v1/catalog/nodes", token=ada).status == 403
+    assert leaf_of(s1, add(s1, "-role dial ada"))
+
+
+@starts_from(one_server)
 def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(
     federation: Federation,
 ) -> None:

@@ -98,7 +98,7 @@ def create_roles(parsed: Parsed) -> None:
 @command(JSON_FLAG, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the people with their roles and their last sign-in. A person without a token stays
-    listed if the primary has signed a certificate for her. It needs acl = "read".
+    listed until she is removed. It needs acl = "read".
 
     $ proconsul people list
     """

@@ -78,12 +78,8 @@ class PersonalLeaves:
 
         def extended(earlier: CertifiedPerson | None) -> CertifiedPerson:
             known = earlier or CertifiedPerson(name, closed_ns=removals.closed_ns)
-            return replace(
-                known,
-                identities=with_certified_name(identity, known.identities),
-                auth_methods=tuple(sorted({*known.auth_methods, token.auth_method} - {""})),
-                signed_in_ns=max(known.signed_in_ns, token.created_ns),
-            )
+            identities = with_certified_name(identity, known.identities)
+            return replace(known.with_token(token), identities=identities)
 
         await context.update_record(CERTIFIED_PEOPLE, extended, name)
         self._removals_before(

@@ -1,6 +1,7 @@
 """`People.*`: lists and removes people in the primary (ADR 97).
 
-A person is known if a token's description names her, or if she has got a leaf here since her last removal.
+A person is known if a token's description names her, or if she has got a token or a leaf here since her
+last removal.
 """
 
 from __future__ import annotations
@@ -24,10 +25,35 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.system import AclSystem
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.state.table import AUTH_METHODS, TOKENS
 
 log = logging.getLogger("proconsul.acl")
+
+
+def creation_time_ns(context: ServerContext, token: ACLToken, now_ns: int) -> int:
+    """Returns the time for a new token. A person's follows her last removal, even if a clock was fast."""
+    name = person_of(token)
+    removed_ns = removals_of(context.membership.refresh(), name).latest_ns if name else 0
+    return max(now_ns, removed_ns + 1)
+
+
+async def note_token(context: ServerContext, token: ACLToken) -> None:
+    """Notes the creation time of a person's token before it is stored. Raises Raft's errors.
+
+    A removal ends the tokens that were created until its time. Suppose that a fast clock has dated a token
+    13:00, she logs out, and she is removed at 12:10. A restore would revive that token. The note outlasts
+    both the logout and the restore, so the removal is dated 13:00 instead.
+    """
+    if not ((name := person_of(token)) and context.config.agent_ca.enabled):
+        return
+    first = p.CertifiedPerson(
+        name, closed_ns=removals_of(context.membership.refresh(), name).closed_ns
+    )
+    await context.update_record(
+        p.CERTIFIED_PEOPLE, lambda known: (known or first).with_token(token), name
+    )
 
 
 class _People:
@@ -69,8 +95,10 @@ class _People:
         """
         context = self._context
         previous_ns = removals_of(context.membership.refresh(), name).latest_ns
+        note = context.store.metadata.get(p.CERTIFIED_PEOPLE, name).value or p.CertifiedPerson(name)
         # An earlier leader's clock may have been ahead of ours.
-        at_ns = max(context.unix_ns(), previous_ns + 1, *(token.created_ns for token in tokens))
+        created_ns = max([note.signed_in_ns, *(token.created_ns for token in tokens)])
+        at_ns = max(context.unix_ns(), previous_ns + 1, created_ns)
         await context.membership.commit(PersonRemoval(name, at_ns).row(closes=closes))
         if accessors := [token.accessor_id for token in (await self._tokens())[name]]:
             await context.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(accessors))

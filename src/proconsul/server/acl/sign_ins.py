@@ -23,6 +23,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.server.acl.logins import Logins
+from proconsul.server.acl.people import creation_time_ns
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError
@@ -61,12 +62,13 @@ class SignIns:
             secret = str(uuid.uuid4())
             token = replace(
                 await self._logins.granted(method, identity),
-                raw_create_time=raw_time(self._context.unix_ns()),  # it follows her last removal
                 accessor_id=_accessor_id(secret, call.branch),
                 secret_id=secret,
                 description=people.description_of(name),
                 expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
             )
+            created_ns = creation_time_ns(self._context, token, self._context.unix_ns())
+            token = replace(token, raw_create_time=raw_time(created_ns))
             # If the branch may have no copy, this raises before a useless token is stored.
             self._as_seen_from(call.branch, token)
             stored = await Tokens(self._system).issue(token, method.name)

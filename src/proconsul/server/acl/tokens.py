@@ -31,6 +31,7 @@ from proconsul.server.acl.checks import (
     templated_policies,
     token_id,
 )
+from proconsul.server.acl.people import creation_time_ns, note_token
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, Scanner, read, scan
@@ -234,6 +235,7 @@ class Tokens:
         is_new = create or not token.accessor_id
         token = self._checked(self._created(token) if is_new else self._updated(token))
         await machine_tokens.before_write(self._context, token, original)
+        await note_token(self._context, token)
         await self._context.settled(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
         # Meanwhile, another write may have taken its IDs, or deleted it.
         if is_new:
@@ -245,8 +247,9 @@ class Tokens:
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""
-        token = replace(self._created(token), auth_method=auth_method)
-        stored = await self._store(self._checked(token), is_login=True)
+        token = self._checked(replace(self._created(token), auth_method=auth_method))
+        await note_token(self._context, token)
+        stored = await self._store(token, is_login=True)
         self._context.changes.note_login(stored)
         return stored
 
@@ -283,7 +286,7 @@ class Tokens:
             token,
             accessor_id=accessor,
             secret_id=secret,
-            raw_create_time=raw_time(now_ns),
+            raw_create_time=raw_time(creation_time_ns(self._context, token, now_ns)),
             raw_expiration_time=NIL if expires_ns is None else raw_time(expires_ns),
             expiration_ttl_ns=0,
         )

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
@@ -13,16 +15,23 @@ CONFIRMATION_S = 10
 
 
 class CertifiedPerson(Struct, frozen=True):
-    """The leaves that one datacenter has signed for a person. It outlasts her tokens, until her removal."""
+    """The leaves and tokens that one datacenter has issued to a person. It lasts until her removal."""
 
     name: str
     identities: tuple[str, ...] = ()
     """The folded names, or only `*` if there are too many."""
     auth_methods: tuple[str, ...] = ()
     signed_in_ns: int = 0
-    """When the newest token that has got a leaf was created."""
+    """The latest creation time of the tokens that were issued here, or have got a leaf here."""
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
+
+    def with_token(self, token: ACLToken) -> CertifiedPerson:
+        return replace(
+            self,
+            auth_methods=tuple(sorted({*self.auth_methods, token.auth_method} - {""})),
+            signed_in_ns=max(self.signed_in_ns, token.created_ns),
+        )
 
 
 CERTIFIED_PEOPLE = Record("certified-person", CertifiedPerson)
