@@ -49,8 +49,10 @@ class PendingChange(Struct):
     membership: list[MembershipChange] = []
     is_concurrent: bool = False
     """True if another write to one of the rows was in flight."""
+    has_ended: bool = False
+    """True once the RPC has ended, even if its event is not queued."""
     at_ns: int = 0
-    """0 until the write has ended."""
+    """When the event was queued."""
 
 
 current_change: ContextVar[PendingChange | None] = ContextVar("current_change", default=None)
@@ -99,7 +101,8 @@ class ChangeQueue:
     def note_membership(self, changes: Iterable[MembershipChange]) -> None:
         """Adds committed changes to the event of the current RPC. Without one, the servers are the author."""
         change = current_change.get()
-        if change is not None and not change.at_ns:  # A task may outlive the RPC that started it.
+        # A task may outlive the RPC that started it.
+        if change is not None and not change.has_ended:
             change.membership += changes
         elif listed := list(changes):
             self.put(PendingChange(c.AUTOMATIC, c.COMMIT, sender="the servers", membership=listed))

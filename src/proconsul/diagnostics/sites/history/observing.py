@@ -138,7 +138,7 @@ class ChangeObserver:
 
     def _finish(self, change: PendingChange, branch: str) -> None:
         """Queues an event that has had an effect or may have had one, and a limited number of refusals."""
-        change.at_ns = self._context.unix_ns()
+        change.has_ended = True
         error = None if change.error is None else remote_error(change.error)
         is_wanted = error is None or isinstance(error, errors.OutcomeUnknownError)
         if change.method is m.INVITATION_REDEEM:
