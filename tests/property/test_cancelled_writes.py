@@ -31,11 +31,11 @@ from proconsul.rpc.methods import METHODS
 from proconsul.runtime.shield import WriteShield
 from tests.property.cancellations import Canceller
 from tests.property.plain_server import start_plain_server
-from tests.sim.federation.test_oidc_logins_at_sites import begin, configure, finish
 from tests.support.issuer_support import Issuer
 from tests.support.oidc_support import Provider
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.people import begin, configure, finish
 
 pytestmark = pytest.mark.slow
 

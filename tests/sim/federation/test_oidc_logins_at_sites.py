@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from proconsul.net.http import json_client
 from tests.sim.federation.layouts import client_in_secondary, starts_from, three_servers_and_client
-from tests.support.oidc_support import REDIRECT, Provider
+from tests.support.oidc_support import Provider
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.machine import Machine
+from tests.support.simulation.people import CALLBACK, begin, configure, finish
 from tests.support.simulation.wiretap import Wiretap
 
 SELF = "/v1/acl/token/self"
-CALLBACK = "/v1/acl/oidc/callback"
 LOGOUT = "/v1/acl/logout"
 
 
@@ -23,34 +20,6 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
     provider = Provider()
     monkeypatch.setattr(json_client, "fetch", provider.fetch)
     return provider
-
-
-def configure(server: Machine, provider: Provider) -> None:
-    """The group `ops` may read keys everywhere, and the group `hub` only in dc1."""
-    server.put(
-        "/v1/acl/auth-method", {"Name": "staff", "Type": "oidc", "Config": provider.config()}
-    )
-    for name, datacenters in (("ops", []), ("hub", ["dc1"])):
-        rules = 'key_prefix "" { policy = "read" }'
-        server.put("/v1/acl/policy", {"Name": name, "Rules": rules, "Datacenters": datacenters})
-        server.put("/v1/acl/role", {"Name": name, "Policies": [{"Name": name}]})
-        rule = {"BindType": "role", "BindName": name, "Selector": f"{name} in list.groups"}
-        server.put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
-
-
-def begin(machine: Machine, provider: Provider, **claims: Any) -> dict[str, str]:
-    """Returns the body of the callback."""
-    body = {"RedirectURI": REDIRECT, "ClientNonce": "mine"}
-    response = machine.http("POST", "/v1/acl/oidc/auth-url", body, "")
-    assert response, response.body
-    state, code = provider.authorize(response.json()["AuthURL"], **claims)
-    return {"State": state, "Code": code, "ClientNonce": "mine"}
-
-
-def finish(machine: Machine, callback: dict[str, str]) -> dict[str, Any]:
-    response = machine.http("POST", f"{CALLBACK}?dc={machine.datacenter}", callback, "")
-    assert response, response.body
-    return response.json()
 
 
 def client_in_branch(federation: Federation) -> None:
