@@ -24,6 +24,7 @@ from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.dev.world import World
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from tests.e2e.e2e_support import settles
+from tests.support.shifted_clock import ShiftedClock
 
 ACL = AclSpec()
 SPEC = WorldSpec(
@@ -44,6 +45,8 @@ class Site:
         proof.ready(world, WAIT_TIMEOUT_S)
         self.world = world
         self.mesh = Mesh(world)
+        self.clocks: dict[str, ShiftedClock] = {}
+        """The clocks that were set wrong, by node."""
         self.proxies = {host.name: world.envoy(host) for host in world.gateways()}
         self.tokens = {node: self.mesh.token("mesh-gateway") for node in self.proxies}
         """The token in the environment of the Envoy on each node."""
@@ -211,9 +214,12 @@ class Operator:
         )
 
     def _set_clocks(self) -> None:
-        self._hosts = [host for host in self._hosts if (self._site.files(host) / "ahead").exists()]
+        clocks = self._site.clocks
+        self._hosts = [
+            host for host in self._hosts if host.name in clocks and clocks[host.name].offset_s
+        ]
         for host in self._hosts:
-            (self._site.files(host) / "ahead").unlink()
+            clocks[host.name].set_offset(0)
 
     def _install_certificate(self) -> None:
         directory = self._world.pki.ca_file.parent

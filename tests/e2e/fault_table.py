@@ -4,36 +4,21 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import shutil
 import signal
-import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
-import pytest
-
 from proconsul.dev.spec import Host
 from proconsul.pki import certs
 from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import ACL, OTHER, RECOVERY_TOKEN, Operator, Site
+from tests.support.shifted_clock import ShiftedClock
 from tests.support.status_json import findings_in
 
 WRONG_KEY = base64.b64encode(b"k" * 32).decode()
-_CLOCK_SHIM = """
-#include <sys/stat.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *now) {
-    int result = syscall(SYS_clock_gettime, clock, now);
-    struct stat file;
-    if (clock == CLOCK_REALTIME && stat("%s", &file) == 0) now->tv_sec += file.st_size;
-    return result;
-}
-"""
 
 
 def kill_envoy(site: Site, host: Host) -> None:
@@ -106,17 +91,13 @@ def fail_first_join(site: Site, host: Host) -> None:
 
 
 def shift_clock(site: Site, host: Host, ahead_s: int) -> None:
-    """Sets the clock of an agent ahead, by the size of a file. The first call restarts the agent."""
-    compiler = shutil.which("cc") or pytest.skip("shifting a clock needs a C compiler")
-    shim = site.files(host) / "clock.so"
-    switch = site.files(host) / "ahead"
-    switch.touch()
-    if not shim.exists():
-        argv = [compiler, "-shared", "-fPIC", "-xc", "-", "-o", str(shim)]
-        subprocess.run(argv, input=_CLOCK_SHIM % switch, text=True, check=True)
-        site.world.agent(host).argv[:0] = ["env", f"LD_PRELOAD={shim}"]
+    """Sets the wall clock of an agent ahead. The first call restarts the agent."""
+    if host.name not in site.clocks:
+        clock = site.clocks[host.name] = ShiftedClock(site.files(host), is_wrong=True)
+        settings = (f"{name}={value}" for name, value in clock.environment.items())
+        site.world.agent(host).argv[:0] = ["env", *settings]
         site.restart_agent(host)
-    os.truncate(switch, ahead_s)
+    site.clocks[host.name].set_offset(ahead_s)
 
 
 def advance_clock(site: Site, host: Host) -> None:

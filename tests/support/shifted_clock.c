@@ -1,5 +1,6 @@
 /* Advances the clocks of a process by the seconds in the file $SHIFTED_CLOCK_FILE. Use it with LD_PRELOAD.
- * All programs get another wall clock. Only Python also gets another monotonic clock. */
+ * All programs get another wall clock. Only Python also gets another monotonic clock, unless
+ * $SHIFTED_CLOCK_WALL_ONLY is set. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -14,20 +15,20 @@
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 
 static const volatile long long *offset_s;
-static int is_python;
+static int shifts_monotonic;
 
 __attribute__((constructor)) static void map_offset(void) {
     int file = open(getenv("SHIFTED_CLOCK_FILE"), O_RDONLY);
     void *page = mmap(NULL, sizeof *offset_s, PROT_READ, MAP_SHARED, file, 0);
     close(file);
     offset_s = page == MAP_FAILED ? NULL : page;
-    is_python = dlsym(RTLD_DEFAULT, "Py_Initialize") != NULL;
+    shifts_monotonic = dlsym(RTLD_DEFAULT, "Py_Initialize") && !getenv("SHIFTED_CLOCK_WALL_ONLY");
 }
 
 static long long shift(clockid_t id) {
     int is_wall = id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE;
     int is_monotonic = id == CLOCK_MONOTONIC || id == CLOCK_MONOTONIC_COARSE || id == CLOCK_BOOTTIME;
-    return offset_s && (is_wall || (is_monotonic && is_python)) ? *offset_s : 0;
+    return offset_s && (is_wall || (is_monotonic && shifts_monotonic)) ? *offset_s : 0;
 }
 
 /* The kernel needs deadlines by its own clocks. */
