@@ -15,7 +15,7 @@ from proconsul.diagnostics.sites.watch import NoReport, SiteWatch
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import health, routes
-from proconsul.domain.diagnosis.faults import SOME_CLOCK, is_own_clock_wrong
+from proconsul.domain.diagnosis.faults import own_wrong_clock
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, ancestors, ranked_by_site
 from proconsul.domain.diagnosis.site_report import (
@@ -143,19 +143,22 @@ class SiteCollector:
         self, found: dict[str, list[Finding]], reports: Mapping[str, SiteReport]
     ) -> dict[str, list[Finding]]:
         """Each site compares its clock with ours. If most of them differ, the fault is ours."""
-        here = self._context.datacenter
-        others = [report for name, report in reports.items() if name != here]
-        skew = routes.CLOCK_SKEW
-        skewed = sum(any(row.cause == skew.code for row in report.findings) for report in others)
-        if not is_own_clock_wrong(skewed, len(others)):
-            return found
         node = self._context.config.identity.node_name
-        remedy = skew.remedy_for(datacenter=here, node=node)
+        skew = routes.CLOCK_SKEW
+        skewed = {
+            name
+            for name, report in reports.items()
+            for row in report.findings
+            if row.cause == skew.code
+        }
+        ours = own_wrong_clock(
+            self._context.datacenter, node, skewed=skewed, responding=reports.keys()
+        )
 
         def placed(finding: Finding) -> Finding:
-            if finding.cause is not skew:
-                return finding
-            return replace(finding, fault=SOME_CLOCK + here, node=node, remedy=remedy)
+            if ours and finding.cause is skew:
+                return replace(finding, fault=ours.fault, node=node, remedy=ours.remedy)
+            return finding
 
         return {name: list(map(placed, findings)) for name, findings in found.items()}
 

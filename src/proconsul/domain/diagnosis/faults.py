@@ -19,12 +19,14 @@ the probes of several datacenters, and set `Finding.cut`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
+from proconsul.domain.federation.remedies import Remedy
 
 VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
@@ -51,14 +53,26 @@ class Viewpoint(NamedTuple):
         return place not in self.branches or place == self.home or place_of(effect) in (place, "")
 
 
-def is_own_clock_wrong(skewed: int, others: int) -> bool:
-    """Returns True if our clock differs from those of `skewed` out of `others` responding sites.
+class WrongClock(NamedTuple):
+    """What each finding about two different clocks says once the wrong one is known."""
+
+    fault: str
+    remedy: Remedy
+
+
+def own_wrong_clock(
+    here: str, node: str, *, skewed: AbstractSet[str], responding: AbstractSet[str]
+) -> WrongClock | None:
+    """Blames the clock of our server `node` if it differs from those of most other responding sites.
 
     Without this rule, a wrong clock at the hub would be a fault of each of its hundred sites. It takes more
     than three quarters, because two sites out of three may simply both be wrong. It also takes at least two,
-    so that one hostile branch cannot blame us.
+    so that one hostile branch cannot blame us. Our own datacenter does not count.
     """
-    return skewed >= SKEWED_SITES_MIN and 4 * skewed > 3 * others
+    count = len(skewed - {here})
+    if count < SKEWED_SITES_MIN or 4 * count <= 3 * len(responding - {here}):
+        return None
+    return WrongClock(SOME_CLOCK + here, routes.CLOCK_SKEW.remedy_for(datacenter=here, node=node))
 
 
 def link_fault(*ends: str) -> str:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import cause_named, route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.faults import SOME_CLOCK, is_own_clock_wrong
+from proconsul.domain.diagnosis.faults import SOME_CLOCK, own_wrong_clock
 from proconsul.domain.diagnosis.findings import Component, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import only_node
@@ -71,13 +71,12 @@ def _with_clocks_placed(probed: Sequence[ProbedRoute], here: str, node: str) -> 
     measured = (row for route in probed for row in route.found_by(FoundBy.ROUTE))
     skewed = {row.datacenter for row in measured if row.fault.startswith(SOME_CLOCK)}
     reachable = {route.datacenter for route in probed if route.reachable}
-    is_ours_wrong = is_own_clock_wrong(len(skewed - {here}), len(reachable - {here}))
+    ours = own_wrong_clock(here, node, skewed=skewed, responding=reachable)
     is_ours_right = 2 * len(skewed) < len(reachable)
 
     def placed(row: ProbeFinding) -> ProbeFinding:
-        if is_ours_wrong and row.found_by is FoundBy.ROUTE and row.fault.startswith(SOME_CLOCK):
-            remedy = routes.CLOCK_SKEW.remedy_for(datacenter=here, node=node)
-            return replace(row, fault=SOME_CLOCK + here).with_steps(remedy)
+        if ours and row.found_by is FoundBy.ROUTE and row.fault.startswith(SOME_CLOCK):
+            return replace(row, fault=ours.fault).with_steps(ours.remedy)
         if is_ours_right and row.fault == SOME_CLOCK:
             return replace(row, fault=SOME_CLOCK + row.datacenter)
         return row
