@@ -80,8 +80,7 @@ class CopyGuard:
         self._exchange = ClaimExchange(config.datacenter, dialer, core.lan)
         self._unasked = list(self._record.servers)
         """The servers that have yet to respond. For a client, one response is enough."""
-        self.is_stopping = False
-        """An agent that stops makes no claim, so that a successor may start meanwhile."""
+        self._is_stopping = False
         core.lan.on_request = self._respond
 
     @property
@@ -183,6 +182,10 @@ class CopyGuard:
                 _ = self._query([*suspects, *self._record.former])
             await asyncio.sleep(TICK_S)
 
+    def note_stopping(self) -> None:
+        """An agent that stops makes no claim, so that a successor may start meanwhile."""
+        self._is_stopping = True
+
     async def announce_fence(self) -> None:
         """Tells the original and the servers if this process has yielded. The core must have stopped."""
         if (winner := self._contest.winner) is not None:
@@ -191,7 +194,7 @@ class CopyGuard:
                 await asyncio.wait(self._query([winner.address]))
 
     def _is_staying(self) -> bool:
-        return not self.is_stopping and self._core.lan.local().status is MemberStatus.ALIVE
+        return not self._is_stopping and self._core.lan.local().status is MemberStatus.ALIVE
 
     def _respond(self, data: bytes) -> bytes | None:
         with suppress(ProconsulError):  # a malformed request, or the pool does not run

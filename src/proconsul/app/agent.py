@@ -1,7 +1,7 @@
 """The composition root: turns a configuration into a running agent.
 
 Builds the core, the agent around it, and its interfaces; then runs until a signal or a leave.
-SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a second one ends immediately.
+SIGHUP reloads. `app.shutdown` handles the other signals.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import uvloop
-from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
@@ -29,9 +28,11 @@ from proconsul.agent.copy_guard import CopyGuard, FencedError
 from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
-from proconsul.app.address_change import move_gateway, wait_for_new_address
+from proconsul.app.address_change import move_gateway
 from proconsul.app.auto_reload import reload_when_changed
+from proconsul.app.config_in_force import ConfigInForce, log_warnings
 from proconsul.app.fallback import ConfigFallback
+from proconsul.app.fence import exit_when_fenced, wait_behind_fence
 from proconsul.app.gossip import lan_settings
 from proconsul.app.grpc import GrpcInterface
 from proconsul.app.http import HttpInterface, watch_plans
@@ -39,8 +40,8 @@ from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.restart_needs import RestartNeeds
 from proconsul.app.secure_ports import SecurePorts
+from proconsul.app.shutdown import Shutdown
 from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
-from proconsul.config.load import load_config
 from proconsul.config.reload import reloadable
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
@@ -64,8 +65,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.agent")
 
-LEAVE_S_MAX = 30.0
-
 
 def run(
     config: AgentConfig, warnings: Sequence[str] = (), fallback: ConfigFallback | None = None
@@ -79,7 +78,7 @@ def run(
     try:
         logs.setup(config.log)
         if config.log.file or config.log.enable_syslog:
-            _log_warnings(warnings)
+            log_warnings(warnings)
         allow_open_files(AGENT_FILES)
         if config.auto_config.enabled:
             from proconsul.app.auto_config import configured
@@ -99,17 +98,11 @@ def run(
         return 1
 
 
-def _log_warnings(warnings: Sequence[str]) -> None:
-    for warning in warnings:
-        log.warning("configuration: %s", warning)
-
-
 class _Process:
     """One agent process."""
 
     def __init__(self, config: AgentConfig, fallback: ConfigFallback | None) -> None:
-        self._config = config
-        self._fallback = fallback
+        self._in_force = ConfigInForce(config, fallback)
         self._metrics = Metrics(
             time.time, threading.RLock(), config.telemetry.prometheus_retention_time_s
         )
@@ -117,11 +110,8 @@ class _Process:
         declare_key_metrics(self._metrics, is_server=config.server)
         self._tokens = AgentTokens(build.tokens_directory(config))
         self._scope = TaskScope("process")
-        self._joining = Joining(config, self._scope, self._fail)
-        self._ended = asyncio.Event()
-        self._exit_status = 0
-        self._signals = 0
-        self._has_started = False
+        self._shutdown = Shutdown(lambda: self._config, self._scope)
+        self._joining = Joining(config, self._scope, self._shutdown.fail)
         self._http: HttpInterface | None = None
         self._automatic: AutoEncrypt | None = None
         self._secure: SecurePorts | None = None
@@ -131,6 +121,10 @@ class _Process:
         self._reporter: DeclarationReporter | None = None
         self._copies: CopyGuard | None = None
         self._generation: Callable[[], int] = lambda: 0
+
+    @property
+    def _config(self) -> AgentConfig:
+        return self._in_force.current
 
     async def run(self) -> int:
         config = self._config
@@ -149,15 +143,17 @@ class _Process:
             reload=self._reload,
         )
         self._agent = agent
-        self._handle_signals()
+        self._shutdown.handle_signals(agent)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._hangup)
         try:
             copies = self._copies = CopyGuard(config, core, self._scope)
+            self._shutdown.on_signal = copies.note_stopping
             if not await copies.check_fence():
-                return await self._wait_behind_fence(agent, copies)
+                return await wait_behind_fence(agent, copies, self._shutdown, self._scope)
             services, checks = build.definitions(config)
             await self._start_audit(agent)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):
-                return self._exit_status
+                return self._shutdown.exit_status
             renewer = self._renewer(agent)
             await copies.check()
             if renewer is not None:
@@ -166,36 +162,29 @@ class _Process:
                 )
                 _ = self._scope.supervise("own-address", self._restart_at_new_address)
             await agent.start(services, checks)
-            self._has_started = True
-            _ = self._scope.supervise("copies", partial(self._watch_copies, copies))
+            self._shutdown.has_started = True
+            watch = partial(exit_when_fenced, agent, copies, self._shutdown, self._generation)
+            _ = self._scope.supervise("copies", watch)
             if renewer is not None:
                 self._keep_credentials(agent, renewer)
             await self._serve_dns(agent)
             if not await self._serve_http(agent):
-                return self._exit_status
+                return self._shutdown.exit_status
             self._start_loops(agent)
             self._write_pid()
-            await self._note_started(agent)
+            await self._in_force.note_started(agent)
             systemd.notify(
                 systemd.READY
             )  # even alone, since the boot must not wait for other machines
             log.info("agent: Consul agent running! node=%s", config.node_name)
             memory.freeze_after_start()
-            await self._until_end(agent)
+            await self._shutdown.wait(agent)
         except FencedError as error:
-            self._fail(str(error), error.exit_status)
+            self._shutdown.fail(str(error), error.exit_status)
         finally:
             await self._aclose(agent)
-        log.info("Exit code: code=%d", self._exit_status)
-        return self._exit_status
-
-    async def _note_started(self, agent: Agent) -> None:
-        if (fallback := self._fallback) is None:
-            return
-        agent.self_checker.config_fault = lambda: fallback.fault
-        if fallback.fault:
-            log.error("running with the last working configuration: %s", fallback.fault)
-        await asyncio.to_thread(fallback.note_started)
+        log.info("Exit code: code=%d", self._shutdown.exit_status)
+        return self._shutdown.exit_status
 
     async def _aclose(self, agent: Agent) -> None:
         if self._http is not None:
@@ -239,7 +228,7 @@ class _Process:
 
     def _core_failed(self, error: Exception) -> None:
         """The disk or the state machine failed. A server that went on would diverge from the others."""
-        self._fail(f"shutting down: {error}")
+        self._shutdown.fail(f"shutting down: {error}")
 
     async def _start_audit(self, agent: Agent) -> None:
         if self._config.audit.sinks:
@@ -254,8 +243,8 @@ class _Process:
 
         self._automatic = auto_encrypt.create(self._config, agent, self._joining.resolver)
         getting = self._scope.spawn("auto-encrypt", self._automatic.obtain())
-        await self._until_end(agent, getting)
-        if self._ended.is_set():
+        await self._shutdown.wait(agent, getting)
+        if self._shutdown.is_due:
             return False
         getting.result()
         return True
@@ -295,30 +284,15 @@ class _Process:
                 "replacement", watch_replacement(self._config, agent, self._replaced)
             )
 
-    async def _wait_behind_fence(self, agent: Agent, copies: CopyGuard) -> int:
-        """Returns the exit status. The wait may take months, so a new process reads the files again."""
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)
-        gc.enable()
-        await self._until_end(agent, self._scope.spawn("fence", copies.wait_behind_fence()))
-        if self._ended.is_set():
-            return self._exit_status
-        log.info("exiting to be started again, because the fence may have ended")
-        return os.EX_TEMPFAIL
-
-    async def _watch_copies(self, copies: CopyGuard) -> None:
-        try:
-            # A copy from a partition may have written its address into the catalog.
-            await copies.watch(self._generation, self._agent.anti_entropy.trigger_full)
-        except FencedError as error:
-            self._fail(str(error), error.exit_status)
-
     async def _restart_at_new_address(self) -> None:
-        address = await wait_for_new_address(self._config, self._fallback)
-        self._fail(f"shutting down: this machine has moved to {address}. Start the agent again")
+        address = await self._in_force.next_address()
+        self._shutdown.fail(
+            f"shutting down: this machine has moved to {address}. Start the agent again"
+        )
 
     def _replaced(self) -> None:
         """The agent would otherwise compete with its successor for the name in gossip."""
-        self._fail(
+        self._shutdown.fail(
             f"shutting down: another machine was enrolled as {self._config.node_name}. Erase this one, or"
             " enrol the machine again with `proconsul setup -join`",
             os.EX_CONFIG,
@@ -349,8 +323,8 @@ class _Process:
             audit=self._audit,
         )
         ready = self._scope.spawn("readiness", self._join_until_ready(agent))
-        await self._until_end(agent, ready)
-        if self._ended.is_set():
+        await self._shutdown.wait(agent, ready)
+        if self._shutdown.is_due:
             return False
         has_ports = config.addresses.grpc or config.addresses.grpc_tls or config.peering_port
         if has_ports or config.unix_sockets.directory:
@@ -407,59 +381,6 @@ class _Process:
                 follow = partial(watch_promotions, agent, self._keeper.restart_watch)
                 _ = scope.supervise("token-primary", follow)
 
-    # -- the end ---------------------------------------------------------------------------
-
-    def _handle_signals(self) -> None:
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._stop, number)
-        loop.add_signal_handler(signal.SIGHUP, self._hangup)
-
-    def _stop(self, number: signal.Signals) -> None:
-        self._signals += 1
-        if self._copies is not None:
-            self._copies.is_stopping = True
-        log.info("Caught: signal=%s", signal.Signals(number).name.lower())
-        if self._has_started and self._signals == 1:
-            _ = self._scope.spawn("stop", self._stop_in_order(number))
-            return
-        self._exit_status = 0 if self._signals == 1 else 1
-        self._ended.set()
-
-    async def _stop_in_order(self, number: signal.Signals) -> None:
-        config = self._config
-        is_interrupt = number == signal.SIGINT
-        leaves = not config.skip_leave_on_interrupt if is_interrupt else config.leave_on_terminate
-        may_restart = not leaves or (config.may_postpone_leave and not is_interrupt)
-        asyncio.get_running_loop().call_later(LEAVE_S_MAX, self._leave_too_slow)
-        if may_restart and await self._agent.prepare_restart(then_leaves=leaves):
-            log.info("Proxies are still running, so the services stay registered for a restart")
-        elif leaves:
-            log.info("Gracefully shutting down agent...")
-            _ = self._agent.depart()
-            return
-        self._ended.set()
-
-    def _leave_too_slow(self) -> None:
-        if not self._ended.is_set():
-            self._fail("Timeout on graceful leave.")
-
-    def _fail(self, reason: str, status: int = 1) -> None:
-        """End the agent because of an error."""
-        log.error("%s", reason)
-        self._exit_status = status
-        self._ended.set()
-
-    async def _until_end(self, agent: Agent, *others: asyncio.Task[None]) -> None:
-        """Waits until the process is to end, or one of the `others` is done."""
-        left = self._scope.spawn("left", agent.stopped.wait())
-        ended = self._scope.spawn("ended", self._ended.wait())
-        await asyncio.wait((left, ended, *others), return_when=asyncio.FIRST_COMPLETED)
-        if left.done():
-            self._ended.set()
-        left.cancel()
-        ended.cancel()
-
     def _write_pid(self) -> None:
         path = self._config.pid_file
         if path:
@@ -489,17 +410,14 @@ class _Process:
     async def _reload(self) -> None:
         """Read the configuration again and take over what may change. Raises `ProconsulError`."""
         log.info("Reloading configuration...")
-        old = self._config
-        files = await asyncio.to_thread(self._fallback.read_files) if self._fallback else {}
-        loaded = await asyncio.to_thread(load_config, old.argv)
-        new = loaded.config
-        _log_warnings(loaded.warnings)
-        if new.agent_ca.enabled != old.agent_ca.enabled:
-            raise ConfigError("agent_ca.enabled cannot change by a reload; restart the agent")
+        async with self._in_force.reloading() as new:
+            await self._take_over(new)
+
+    async def _take_over(self, new: AgentConfig) -> None:
         # These may be wrong, so they are decoded before anything is taken over.
         (services, checks) = build.definitions(new)
         plans = watch_plans(new)
-        for path in reloadable(old, new).needs_restart:
+        for path in reloadable(self._config, new).needs_restart:
             log.warning("changed setting needs a restart of the agent to take effect: %s", path)
         self._tokens.load(build.agent_tokens(new), await asyncio.to_thread(self._tokens.read))
         self._reload_core(new)
@@ -516,9 +434,6 @@ class _Process:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()
         await agent.certificates.look()
-        self._config = replace(new, node_id=old.node_id)
-        if self._fallback is not None:
-            await asyncio.to_thread(self._fallback.note_reloaded, files, new)
 
     def _reload_core(self, new: AgentConfig) -> None:
         """Certificates, log level, limits and gateways."""
