@@ -29,30 +29,12 @@ from tests.sim.federation.layouts import (
 )
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall, stolen_leaf
-from tests.support.simulation.machine import Machine
+from tests.support.simulation.people import LEAF, add, delete_token, leaf_of
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.thief import Thief
 
 ENDED_S = 5
 PEOPLE = source_hint("people")
-LEAF = "/v1/agent/connect/ca/leaf"
-
-
-def add(machine: Machine, arguments: str) -> str:
-    """Returns the secret of a new token."""
-    return machine.run(f"people add -wait 10s {arguments}").splitlines()[0]
-
-
-def leaf_of(machine: Machine, secret: str, identity: str = "people") -> IssuedCert:
-    leaf = machine.get(
-        f"{LEAF}/{identity}", machine.federation.secret_in(machine.datacenter, secret)
-    )
-    return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
-
-
-def delete_token(server: Machine, secret: str) -> None:
-    """Has the effect of a logout."""
-    server.run(f"acl token delete -id {server.get('/v1/acl/token/self', secret)['AccessorID']}")
 
 
 @starts_from(clients_in_both)
@@ -133,6 +115,22 @@ def test_a_removal_can_keep_connections_and_outlasts_a_restore(federation: Feder
     s1.run("people remove ada")
     federation.sleep(ENDED_S)
     assert not held
+
+
+@starts_from(one_server)
+def test_a_restore_revives_no_deleted_token_that_a_fast_clock_has_dated_after_her_removal(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.clock_offset_s = 3600
+    ada = add(s1, "-role dial ada")
+    s1.clock_offset_s = 0
+    snapshot = federation.snapshot("dc1")
+    delete_token(s1, ada)
+    s1.run("people remove ada")
+    s1.run(f"snapshot restore {snapshot}")
+    assert s1.http("GET", "/v1/catalog/nodes", token=ada).status == 403
+    assert leaf_of(s1, add(s1, "-role dial ada"))
 
 
 @starts_from(one_server)
