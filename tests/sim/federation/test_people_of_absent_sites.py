@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from typing import Any
 from unittest import mock
 
 import pytest
 
-from proconsul.domain.mesh.ca.people import CONFIRMATION_S
+from proconsul.domain.federation.removed_people import PersonRemoval
+from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CONFIRMATION_S
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
 from proconsul.rpc.table import Endpoint, EndpointTable
+from proconsul.server.context import ServerContext
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall, stolen_leaf
 from tests.support.simulation.machine import Machine
-from tests.support.simulation.people import add, delete_token, leaf_of
+from tests.support.simulation.people import LEAF, add, delete_token, leaf_of
 from tests.support.simulation.services import AddedService
 
 PROMISED_S = 30
@@ -153,3 +156,22 @@ def test_a_new_primary_closes_the_connections_for_which_the_lost_one_has_signed(
     t1.run("people remove ada")
     federation.until(lambda: not held, PROMISED_S)
     assert not HeldCall(saved, db, source_hint("people"))
+
+
+@starts_from(two_datacenters)
+def test_a_removal_that_arrives_during_the_signing_leaves_her_without_a_leaf(
+    federation: Federation,
+) -> None:
+    """The site may just have confirmed the removal without this identity, so nothing would close it."""
+    s1, _ = federation.machines.values()
+    ada = add(s1, "-role dial ada")
+    update = ServerContext.update_record
+
+    async def update_after_removal(context: ServerContext, record: Any, *arguments: Any) -> Any:
+        if record is CERTIFIED_PEOPLE:
+            removal = PersonRemoval("ada", context.unix_ns())
+            await context.membership.commit(removal.row(closes=False))
+        return await update(context, record, *arguments)
+
+    with mock.patch.object(ServerContext, "update_record", update_after_removal):
+        assert b"ada was removed" in s1.http("GET", f"{LEAF}/people", None, ada).body

@@ -82,9 +82,8 @@ class PersonalLeaves:
             return replace(known.with_token(token), identities=identities)
 
         await context.update_record(CERTIFIED_PEOPLE, extended, name)
-        self._removals_before(
-            token
-        )  # Meanwhile, we may have confirmed a removal without this note.
+        # Meanwhile, we may have confirmed a removal without this note.
+        self._removals_before(token)
         ends_ns = context.unix_ns() + LEAF_LIFE_NS
         return PersonalLimits(removals.marker, min(ends_ns, token.expires_ns or ends_ns))
 
