@@ -21,6 +21,15 @@ from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 TIMEOUT_S = 30.0
 
 
+def lacks_setup() -> bool:
+    """Returns True if the system's service was never set up, and False if this user cannot tell."""
+    try:
+        (config_directory(None) / texts.AGENT_FILE).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
 def checked_folder(directory: Path | None) -> Path:
     """Returns the directory of the configuration, if it is safe to read. Raises `CommandError`, `OSError`."""
     folder = config_directory(directory)

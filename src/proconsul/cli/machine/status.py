@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import textwrap
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec import to_builtins
@@ -21,19 +22,19 @@ from proconsul.cli.command import (
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import LINE_CHARS
-from proconsul.client import Client
+from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.causes.machine import CONFIGURATION_INVALID
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.remedies import Clause
-from proconsul.host.installed import Installed
+from proconsul.host.installed import Installed, lacks_setup
 from proconsul.host.status.advice import advise, federation_details, problems
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observer import findings_reader, observe
 from proconsul.host.status.rows import StatusRow
 from proconsul.host.status.system import as_running
 from proconsul.host.texts import AGENT_FILE, SECRETS_FILE, SOCKETS_FILE
-from proconsul.util.command_errors import UsageError, error_prefix
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.errors import ConfigError
 from proconsul.util.printable import printable
 from proconsul.util.quoting import without_marks
@@ -54,11 +55,16 @@ def show(parsed: Parsed) -> int:
 
     Only root can read the machine's files. Any other user needs a token, such as that of
     `people add`, and gets the findings of the named site, or of this machine's site.
+    Those findings are also shown for an agent without `setup`, such as `agent -dev`.
     """
     directory = directory_of(parsed)
-    if not (directory or os.geteuid() == 0):
-        if (client := connect(parsed)).settings.token:
-            return show_site(parsed, client, "" if parsed.args else _own_site(client))
+    needs_token = not directory and os.geteuid() != 0
+    if needs_token and (client := connect(parsed)).settings.token:
+        return show_site(parsed, client, "" if parsed.args else _own_site(client))
+    if not directory and lacks_setup():
+        with suppress(AgentAbsentError):
+            return _show_agent_without_setup(parsed, connect(parsed))
+    if needs_token:
         err("==> Without root, this needs CONSUL_HTTP_TOKEN or `proconsul login -type=oidc`.")
     if parsed.args:
         return _show_site(parsed, directory)
@@ -88,6 +94,27 @@ def show(parsed: Parsed) -> int:
         if machine.config.server and any(row.finding and row.finding.fault for row in rows):
             out(f"For details, run `{federation_details(observed.machine)}`")
     return int(any(row.is_problem for row in rows))
+
+
+def _show_agent_without_setup(parsed: Parsed, client: Client) -> int:
+    """Shows what an agent reports whose files are unknown. Raises `AgentAbsentError` if none listens."""
+    address = client.settings.address
+    try:
+        config = client.agent.info().config
+    except AgentAbsentError:
+        raise
+    except ApiError as error:
+        raise CommandError(
+            f"Error querying the agent at {address}: {error}\nSet CONSUL_HTTP_TOKEN, or run"
+            " `proconsul login -type=oidc`. If it is from `setup -dir`, pass the same -dir"
+        ) from None
+    version = config.proconsul_version
+    program = f"proconsul {version}" if version else f"Consul {config.version}"
+    err(
+        printable(f"==> {program} runs at {address}, as {config.node_name} in {config.datacenter}.")
+    )
+    err("==> Its files, units and certificate are not checked, because `setup` has not run here.")
+    return show_site(parsed, client, "" if parsed.args else config.datacenter)
 
 
 def _own_site(client: Client) -> str:

@@ -96,7 +96,7 @@ def _agent_row(observed: MachineObservations) -> StatusRow:
     if agent.addr != machine.address:
         state = f"running at the old address {agent.addr}"
         return StatusRow.of("Agent", machine.found(causes.ADDRESS_CHANGED, state))
-    return StatusRow("Agent", f"running, version {agent.tags.get('proconsul')}")
+    return StatusRow("Agent", f"running, proconsul {agent.tags.get('proconsul')}")
 
 
 def _leader_row(observed: MachineObservations) -> StatusRow:

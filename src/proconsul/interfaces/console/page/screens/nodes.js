@@ -62,10 +62,13 @@ function addressOf(row) {
   return html`${!isPlaceholder && `${row.Address} `}<span class="muted">Kubernetes, no agent</span>`;
 }
 
-/** @param {NodeInfo} row */
+/**
+ * Omits `consul-version`, which would pass for the version of proconsul.
+ * @param {NodeInfo} row
+ */
 function metadata({ Meta }) {
   return Object.entries(Meta ?? {})
-    .filter(([, value]) => value)
+    .filter(([key, value]) => value && key !== "consul-version")
     .map((pair) => pair.join("="));
 }
 
@@ -114,6 +117,7 @@ function node(name, dc) {
                 ["Address", addressOf(row)],
                 ["ID", row.ID],
                 ["Metadata", chips(metadata(row), 64)],
+                ["API", row.Meta?.["consul-version"] && `That of Consul ${row.Meta["consul-version"]}`],
               ]),
             )}
             ${!isSynthetic(row) && card("Network distance", distances(name, dc))}
