@@ -9,8 +9,6 @@ from proconsul.client import ApiError, Client, ConnectionSettings
 from proconsul.util import socket_paths
 from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 
-ROOT_TOKEN_FILE = f"{CONFIG_DIRECTORY}/{MANAGEMENT_TOKEN_FILE}"
-
 
 def with_saved_token(settings: ConnectionSettings) -> ConnectionSettings | None:
     """Adds the token that the user got by a sign-in at this address. Returns None if there is none."""
@@ -18,16 +16,19 @@ def with_saved_token(settings: ConnectionSettings) -> ConnectionSettings | None:
     return with_guarded_token(settings._replace(token=secret)) if secret else None
 
 
-def with_root_token(settings: ConnectionSettings) -> ConnectionSettings:
-    """Adds the machine's management token if root calls the machine's own agent."""
+def with_root_token(
+    settings: ConnectionSettings, name: str = MANAGEMENT_TOKEN_FILE
+) -> ConnectionSettings:
+    """Adds a token of the machine, by default the management token, if root calls the machine's own agent."""
+    path = f"{CONFIG_DIRECTORY}/{name}"
     host, _, port = settings.address.rpartition(":")
     if os.geteuid() or host not in ("127.0.0.1", "localhost") or not port.isdecimal():
         return settings
     try:
         # Another owner could link the file to any secret of root's, which the agent would then get.
-        if os.stat(CONFIG_DIRECTORY).st_uid or os.lstat(os.path.dirname(ROOT_TOKEN_FILE)).st_uid:
+        if os.stat(CONFIG_DIRECTORY).st_uid or os.lstat(os.path.dirname(path)).st_uid:
             return settings
-        with open(ROOT_TOKEN_FILE, encoding="utf-8") as file:
+        with open(path, encoding="utf-8") as file:
             guarded = settings._replace(token=file.read().strip(), listening_user=AGENT_USER)
     except (OSError, ValueError):
         return settings

@@ -23,7 +23,7 @@ FIRST_START_FILE = "first-start.hcl"
 ENCRYPT_TO_FILE = "snapshot-encrypt-to.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
 EDGE_TOKEN_FILE = "tokens/edge"
-RECOVERY_TOKEN_FILE = "tokens/recovery"
+RECOVERY_TOKEN_FILE = defaults.RECOVERY_TOKEN_FILE
 PENDING_KEY_FILE = "join-key.pem"
 """It exists while a join is unfinished. The same key costs no second use of the invitation."""
 AGENT_UNIT = "proconsul"

@@ -16,6 +16,8 @@ QUERY_RETRY_S = 2.0
 AGENT_USER = "proconsul"
 MANAGEMENT_TOKEN_FILE = "tokens/management"
 """In the configuration directory."""
+RECOVERY_TOKEN_FILE = "tokens/recovery"
+"""Likewise. Its token gives access to this agent only, and needs no server."""
 BACKUP_DIRECTORY = "/var/backups/proconsul"
 CONFIG_DIRECTORY = "/etc/proconsul"
 BOOTSTRAP_ONCE_FILE = "bootstrap-once"

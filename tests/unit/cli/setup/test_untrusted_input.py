@@ -233,9 +233,9 @@ def test_root_keeps_none_of_its_groups_in_the_agents_directory() -> None:
 def test_root_takes_no_token_from_another_users_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / "management").write_text("secret")
+    (tmp_path / "tokens").mkdir()
+    (tmp_path / "tokens/management").write_text("secret")
     monkeypatch.setattr(tokens, "CONFIG_DIRECTORY", str(tmp_path))
-    monkeypatch.setattr(tokens, "ROOT_TOKEN_FILE", str(tmp_path / "management"))
     monkeypatch.setattr(ConnectionSettings, "has_expected_listener", lambda _: True)
     assert tokens.with_root_token(ConnectionSettings()).token == "secret"
     os.chown(tmp_path, NOBODY, NOBODY)
