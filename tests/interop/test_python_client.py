@@ -285,11 +285,10 @@ def test_a_registration_lasts_as_long_as_its_block(client: Client, name: str) ->
     assert None in ports
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/how-to/python.md"])
-def test_the_examples_run(page: str) -> None:
-    code = "".join(re.findall(r"(?s)```python\n(.*?)```", (ROOT / page).read_text()))
+def test_the_examples_run() -> None:
+    page = (ROOT / "docs/how-to/python.md").read_text()
+    code = "".join(re.findall(r"(?s)```python\n(.*?)```", page))
     assert code
-    assert page != "README.md" or len(code.splitlines()) <= 10
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False
     )

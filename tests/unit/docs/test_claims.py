@@ -58,8 +58,14 @@ def test_the_comparison_names_only_commands_that_exist() -> None:
     assert set(named) - groups == set()
 
 
-def test_the_readme_has_fewer_than_1300_words() -> None:
-    assert len(README.split()) < 1300
+def test_the_readme_has_at_most_1000_words() -> None:
+    assert len(README.split()) <= 1000
+
+
+def test_the_readme_installs_by_the_tested_command() -> None:
+    (command,) = re.findall(r"(?m)^# (apt-get install .*)", README)
+    tutorial = (ROOT / "docs/tutorials/install.md").read_text(encoding="utf-8")
+    assert f"<!-- step: install -->\n```sh\n{command}\n```" in tutorial
 
 
 def test_the_readme_names_this_version() -> None:

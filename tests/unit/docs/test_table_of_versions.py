@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from proconsul import CONSUL_VERSION, WIRE_VERSION
 from proconsul.compat.releases import Support, support_of
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -57,3 +58,9 @@ def test_the_readme_names_the_same_versions() -> None:
     assert f"from 1.8 to {LAST_EXPECTED} are {Support.EXPECTED}" in text
     assert f"{UNTESTED} are {Support.UNTESTED}" in text
     assert f"{Support.REFUSED} with versions after {LAST} and with Enterprise" in text
+
+
+def test_one_table_explains_the_version_numbers() -> None:
+    text = _section("docs/reference/compatibility.md", "Version numbers")
+    assert f"\n| {CONSUL_VERSION} |" in text
+    assert f"\n| {WIRE_VERSION} |" in text
