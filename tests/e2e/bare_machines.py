@@ -41,6 +41,12 @@ def steps_of(page: str) -> dict[str, str]:
     return steps
 
 
+def package_steps() -> dict[str, str]:
+    """Returns the steps that install, upgrade, downgrade and remove the packages."""
+    pages = ("tutorials/third-month.md", "how-to/upgrading.md", "tutorials/install.md")
+    return {name: step for page in pages for name, step in steps_of(page).items()}
+
+
 def run(*argv: str | Path) -> str:
     done = subprocess.run(
         argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
@@ -88,7 +94,7 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
             dist = directory / "dist"
             build(dist, deb_options())
             _repack_as_new(directory)
-            script = f"cd /mnt\n{steps['install']}{steps['envoy']}"
+            script = f"cd /mnt\n{steps['install']}"
             add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")
             (directory / "done").touch()
     return directory
@@ -103,6 +109,8 @@ def _repack_as_new(directory: Path) -> None:
         path.write_text(text)
     (directory / "new").mkdir(exist_ok=True)
     run("dpkg-deb", "-Znone", "--build", tree, directory / "new")
+    for envoy in directory.glob("dist/proconsul-envoy_*.deb"):
+        shutil.copy(envoy, directory / "new")
 
 
 def boot(machines: list[Machine], packages: Path, *layers: Path, root: Path | None = None) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import SLOW_S, add_layer, boot, build, packages, run, steps_of
+from tests.e2e.bare_machines import SLOW_S, add_layer, boot, build, package_steps, packages, run
 from tests.e2e.test_life_cycle import AS_NOBODY, CALL, HEAL_S, follow_readme
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 from tests.support import peers
@@ -18,7 +18,7 @@ __all__ = ["packages"]
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(1500)]
 
-STEPS = steps_of("tutorials/install.md")
+STEPS = package_steps()
 AGENT_PID = "systemctl show -P MainPID proconsul"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 IMPORTS = (
@@ -114,7 +114,7 @@ def _check_python(machine: Machine, version: str) -> None:
 def test_the_readme_leads_to_a_call_on_debian_13(
     tmp_path: Path, packages: Path, debian_13: Path
 ) -> None:
-    script = f"cd /mnt\n{STEPS['install']}{STEPS['envoy']}"
+    script = f"cd /mnt\n{STEPS['install']}"
     add_layer(tmp_path / "installed", script, f"{packages}/dist:/mnt/dist:ro", root=debian_13)
     with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as machines:
         boot(machines, packages, tmp_path / "installed/upper", root=debian_13)

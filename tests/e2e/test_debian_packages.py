@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import NEW, OLD, ROOT, SLOW_S, install, packages, steps_of
+from tests.e2e.bare_machines import NEW, OLD, ROOT, SLOW_S, install, package_steps, packages
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.extended]
 
-STEPS = steps_of("tutorials/install.md")
+STEPS = package_steps()
 STATES = "systemctl is-active proconsul proconsul-gateway | xargs"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 CONTENTS = "tar -c --sort=name -C / etc/proconsul var/lib/proconsul | sha256sum"
@@ -71,7 +71,7 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         assert "proconsul" not in machine.types(
             "ip link; resolvectl; find /etc/systemd -name '*-dns*'"
         )
-        machine.types(STEPS["install"] + STEPS["envoy"], SLOW_S)
+        machine.types(STEPS["install"], SLOW_S)
         assert machine.types(CONTENTS) == contents
         assert "Kept the files" in machine.types(setup, SLOW_S)
         assert machine.types("proconsul kv get kept") == "yes"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.domain.enrolment.invitations import InvitationLine
-from tests.e2e.bare_machines import NEW, OLD, SLOW_S, install, packages, steps_of
+from tests.e2e.bare_machines import NEW, OLD, SLOW_S, install, package_steps, packages, steps_of
 from tests.e2e.guided_federation import Guide, guided_federation
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 from tests.support import peers
@@ -93,7 +93,7 @@ def test_three_servers_are_installed_upgraded_and_taken_back(
     tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
-    steps = steps_of("tutorials/install.md") | steps_of("how-to/own-ca.md")
+    steps = package_steps() | steps_of("how-to/own-ca.md")
     with some_machines(tmp_path, range(1, 5)) as machines:
         first, second, _, web1 = machines
         install(machines, packages)

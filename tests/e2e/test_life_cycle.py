@@ -14,6 +14,7 @@ from tests.e2e.bare_machines import (
     ROOT,
     SLOW_S,
     install,
+    package_steps,
     packages,
     power_off,
     power_on,
@@ -33,7 +34,7 @@ FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
 INVITE_APP1 = "proconsul federation invite dc2 -role client -service api"
 JOIN_APP1 = "proconsul setup -join - -node app1"
 CALL_BY_PORT = "curl -s localhost:20000/health"
-STEPS = steps_of("how-to/changing-machines.md") | steps_of("tutorials/install.md")
+STEPS = steps_of("how-to/changing-machines.md") | package_steps()
 HEAL_S = 120.0
 ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")
 AGENT_SOCKETS = "/var/lib/proconsul-sockets/agent"

@@ -1,6 +1,6 @@
 """tutorials/shops.md under real systemd, with three shops behind NAT, OpenSSH, Ansible and Prometheus.
 
-The test types only at the hub. A box gets its script before it boots, and a unit stands in for cloud-init.
+The test never types at a shop. A box gets its script before it boots, and a unit stands in for cloud-init.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ STEPS = steps_of(PAGE)
 SHOPS = ("shop1", "shop2", "shop3")
 ALERT_S = 420.0
 _INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get install -y /mnt/*.deb"
-_RECORD = "\necho 10.9.0.1 hub.example.com >> /etc/hosts"
+_RECORD = """
+echo 10.9.0.1 hub.example.com >> /etc/hosts
+echo 10.9.0.5 hub2.example.com >> /etc/hosts
+echo 10.9.0.6 hub3.example.com >> /etc/hosts"""
 _FIRST_BOOT = """
 rm /etc/ssh/ssh_host_*
 mkdir /etc/systemd/system/ssh.service.d
@@ -80,8 +83,9 @@ class Retailer(ExitStack):
             below = Path(f"{layer}:{peers.debian_root()}")
             volume = f"{peers.debian_packages() / kind}:/mnt:ro"
             add_layer(self._directory / kind, script, volume, root=below)
-        machines = some_machines(self._directory, range(1, 5), only_gateways())
-        self.hub, *routers = self.enter_context(machines)
+        machines = some_machines(self._directory, range(1, 7), only_gateways((1, 5, 6)))
+        self.hub, *routers, hub2, hub3 = self.enter_context(machines)
+        self._further_hubs = {"hub2": hub2, "hub3": hub3}
         self._routers = dict(zip(SHOPS, routers, strict=True))
         for router in routers:
             start_router(router)
@@ -102,6 +106,13 @@ class Retailer(ExitStack):
         output = until_seen(self.hub, f"sleep 2; {STEPS[step]}", wanted, SLOW_S * 2)
         print(output)
         return output
+
+    def join_further_hubs(self, invitation: str) -> None:
+        self.untyped.discard("join_hub")
+        for name, machine in self._further_hubs.items():
+            boot([machine], self._packages, self._hub_layer)
+            machine.types(f"hostname {name}{_RECORD}")
+            print(machine.types(f"{STEPS['join_hub'].strip()} <<< {invitation}", SLOW_S))
 
     def send_box(self, shop: str) -> None:
         """Boots a new box in a shop, with the script that the hub has written for it."""
@@ -159,13 +170,13 @@ def test_three_shops_are_run_from_the_hub(retailer: Retailer) -> None:
     _share_a_price(retailer)
     _alert_on_a_dead_till(retailer)
     _replace_a_box(retailer)
+    _make_the_hub_redundant(retailer)
     assert not retailer.untyped
 
 
 def _enrol(retailer: Retailer) -> None:
     for step in ("hub", "policy", "enrol", "ssh_config"):
         retailer.types(step)
-    retailer.hub.types("proconsul config diff policy")
     for shop in SHOPS:
         retailer.send_box(shop)
     for shop in SHOPS:
@@ -222,4 +233,15 @@ def _replace_a_box(retailer: Retailer) -> None:
     until_seen(hub, STEPS["call"].replace("shop1", "shop2"), "200 OK", SLOW_S)
     until_seen(hub, STEPS["price"].replace("shop3", "shop2"), "^125$", SLOW_S)
     retailer.wait_for_alerts()
+    until_seen(hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)
+
+
+def _make_the_hub_redundant(retailer: Retailer) -> None:
+    hub = retailer.hub
+    assert hub.tries(STEPS["what_if"])[1] == 1
+    (invitation,) = re.findall(r"proconsul1_\S+", retailer.types("invite_hubs"))
+    retailer.join_further_hubs(invitation)
+    until_seen(hub, f"sleep 2; {STEPS['what_if'].strip()} && echo fine", "fine$", SLOW_S)
+    for step in ("what_if", "drill"):
+        retailer.types(step)
     until_seen(hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)
