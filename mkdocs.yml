@@ -12,13 +12,18 @@ validation:
   unrecognized_links: warn
   anchors: warn
 not_in_nav: /adr/0*.md
+exclude_docs: /search-words.toml
 
 hooks:
   - scripts/site_hooks.py
+  - scripts/search_hooks.py
 
 plugins:
   - search:
-      separator: '[\s\-,:=()"/]+|\.(?!\d)' # Finds the parts of settings, metrics and paths
+      # scripts/search_hooks.py sets the separator of words, and the weight and tags of each section
+      fields:
+        title: { boost: 10.0 }
+        tags: { boost: 8.0 }
   - offline
 
 theme:
@@ -59,9 +64,9 @@ nav:
   - Tutorials:
       - Two datacenters on one machine: tutorials/getting-started.md
       - Install for production: tutorials/install.md
-      - Connect services: tutorials/mesh.md
       - Run shops from one desk: tutorials/shops.md
       - Work as a team: tutorials/team.md
+      - The third month: tutorials/third-month.md
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md
@@ -105,6 +110,7 @@ nav:
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
           - Add a service: how-to/services.md
+          - Failover and intentions: how-to/mesh.md
           - Add a database outside the mesh: how-to/external-services.md
           - Extend Envoy: how-to/envoy-extensions.md
           - Publish a web site: how-to/publish.md
@@ -121,6 +127,7 @@ nav:
           - Python: how-to/python.md
           - pytest: how-to/testing.md
   - Reference:
+      - Glossary: glossary.md
       - The agent:
           - Settings: reference/settings.md
           - Commands: reference/commands.md

@@ -24,6 +24,7 @@ DECISIONS = "adr/index.md"
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 TEST_LINK = re.compile(r'\[(\w+)\]\([./]+(tests/\S+) "(\w+)"\)')
 NUMBERED_ITEM = re.compile(r"(?m)^\d\. .*\n(?:\n* {3}.*\n)+")
+SUPERSEDED = re.compile(r"(?m)^\*\*((?:Partly s|S)uperseded) by ")
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -37,8 +38,9 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         files.append(File.generated(config, path, abs_src_path=str(ROOT / name)))
     lines = ["# Decisions", "", "Each record gives a decision and its reasons at the time.", ""]
     for record in sorted(ROOT.glob("docs/adr/*.md")):
-        title = record.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
-        lines.append(f"- [{title}]({record.name})")
+        title, _, text = record.read_text(encoding="utf-8").partition("\n")
+        note = f" ({mark[1].lower()})" if (mark := SUPERSEDED.search(text)) else ""
+        lines.append(f"- [{title.removeprefix('# ')}]({record.name}){note}")
     files.append(File.generated(config, DECISIONS, content="\n".join(lines)))
 
 

@@ -2,36 +2,54 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
+import json
+import tomllib
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
+from scripts.search import build_site, search
 from tests.e2e.console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
+from tests.support import peers
 
-ROOT = Path(__file__).parents[2]
+QUESTIONS = tomllib.loads(Path(__file__).with_name("search_questions.toml").read_text())
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("site")
-    argv = [sys.executable, "-m", "mkdocs", "build", "--site-dir", str(directory)]
-    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    build_site(directory)
     return directory
 
 
 def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
-    link = 'href="../overview.html#how-datacenters-reach-each-other"'
-    assert link in (site / "how-to/federation.html").read_text()
+    link = 'href="../overview.html#two-datacenters"'
+    assert link in (site / "tutorials/install.html").read_text()
     assert 'href="how-to/migrating.html"' in (site / "overview.html").read_text()
 
 
 def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
     section = (site / "architecture.html").read_text().partition('id="an-http-endpoint"')[2]
     assert section.partition("<h3")[0].count("<ol>") == 1
+
+
+def test_the_search_has_no_design_record(site: Path) -> None:
+    sections = json.loads((site / "search/search_index.json").read_text())["docs"]
+    assert sections
+    assert [row["location"] for row in sections if row["location"].startswith("adr/")] == []
+    assert "(superseded)" in (site / "adr/index.html").read_text()
+
+
+@pytest.mark.peer
+def test_27_of_30_questions_are_answered_by_the_first_three_results(site: Path) -> None:
+    missed = {
+        question: found
+        for question, found in search(site, list(QUESTIONS), peers.node()).items()
+        if not any(location.partition(".html")[0] in QUESTIONS[question] for location in found)
+    }
+    assert len(QUESTIONS) == 30
+    assert len(missed) <= 3, missed
 
 
 @pytest.mark.peer

@@ -1,0 +1,89 @@
+"""Hooks for MkDocs that prepare the index of the site's search. `scripts/search.py` tries the result."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.exceptions import PluginError
+from mkdocs.plugins import event_priority
+
+WORDS_FILE = Path(__file__).resolve().parents[1] / "docs/search-words.toml"
+WORDS = tomllib.loads(WORDS_FILE.read_text(encoding="utf-8"))
+WEIGHTS = {
+    "tutorials/": 1.0,
+    "how-to/": 1.0,
+    "glossary": 1.0,
+    "overview": 1.0,
+    "explanation/simulation": 0.3,
+    "explanation/": 0.7,
+    "reference/release-check": 0.3,
+    "reference/http-": 0.5,
+    "reference/": 0.8,
+    "": 0.4,
+}
+"""The first matching prefix of a page's path gives its weight, so that guides come first."""
+GUIDES = ("tutorials/", "how-to/")
+"""Their sections are also found by the title of the page, such as "Go back" by "Migrating from Consul"."""
+SECTION_WEIGHT = 1.5
+"""The search counts the top of a page at least twice as much as its sections. This offsets a part of that."""
+FILLER_WORDS = (
+    "a about all am an and another any are as at be by can cannot could did do does everything for from"
+    " get go goes happen has have how i if in into is it let make me much my need no not of on one or our"
+    " possible say see should so that the their there this to us use want was we what when where which"
+    " will with without would you your"
+)
+FIRST = 100
+"""The priority that runs a hook before the search plugin handles the same event."""
+
+
+def word_separator() -> str:
+    """Returns the expression at which the search splits both pages and questions into words.
+
+    The search takes each word of a question as a prefix, and then applies neither stop words nor a stemmer.
+    So the "a" in "add a server" would match every word that begins with that letter, and "upgrading" would
+    miss "upgrade". Therefore filler words and common endings count as separators, like punctuation:
+    "How do I restore backups?" is searched as "restor backup". What remains must not split again, because
+    the page that highlights those words splits them once more.
+    """
+    fillers = "|".join(f"[{word[0].upper()}{word[0]}]{word[1:]}" for word in FILLER_WORDS.split())
+    punctuation = r"""[\s\-_,:;=()"/?!]+|\.(?!\d)"""
+    contractions = r"\b\w+n't\b|'s\b"
+    endings = r"(?<=[a-z]{4})(?:ing|ion|ed|e|s)+\b|(?<=\b\w\w[a-rt-z])s\b"
+    return rf"{punctuation}|{contractions}|\b(?:{fillers})(?:s|ed|ing)?\b|{endings}"
+
+
+@event_priority(FIRST)
+def on_config(config: MkDocsConfig) -> None:
+    config.plugins["material/search"].config["separator"] = word_separator()
+
+
+@event_priority(FIRST)
+def on_post_build(config: MkDocsConfig) -> None:
+    """Weighs and tags each section. Design records describe the past, so they are left out."""
+    sections = vars(config.plugins["material/search"])["search_index"].entries
+    sections[:] = [section for section in sections if not section["location"].startswith("adr/")]
+    titles = {section["location"]: section["title"] for section in sections}
+    unused = set(WORDS["places"])
+    for section in sections:
+        place = section["location"].replace(".html", "")
+        unused.discard(place)
+        weight = next(weight for prefix, weight in WEIGHTS.items() if place.startswith(prefix))
+        section["boost"] = weight * (SECTION_WEIGHT if "#" in place else 1)
+        section["tags"] = _further_words(place, section["title"])
+        if "#" in place and place.startswith(GUIDES):
+            section["tags"].append(titles.get(section["location"].partition("#")[0], ""))
+    if unused:
+        raise PluginError(f"{WORDS_FILE.name} names pages or sections that do not exist: {unused}")
+
+
+def _further_words(place: str, title: str) -> list[str]:
+    lines = [
+        synonyms
+        for word, synonyms in WORDS["synonyms"].items()
+        if re.search(rf"(?i)\b{word}s?\b", title)
+    ]
+    lines += [WORDS["places"].get(name, "") for name in {place, place.partition("#")[0]}]
+    return sorted(set(" ".join(lines).split()))
