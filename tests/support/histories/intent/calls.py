@@ -126,7 +126,7 @@ class Calls:
                 self._review(route, connection)
 
     def _review(self, route: Route, connection: Connection) -> None:
-        """Follows "Open connections" in docs/tutorials/mesh.md."""
+        """Follows "Open connections" in docs/how-to/mesh.md."""
         has_namesakes = self._allows_namesake(route)
         if self._has_expelled_caller(route):
             connection.must_end = "its caller was withdrawn, revoked or removed"
