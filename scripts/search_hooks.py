@@ -45,7 +45,7 @@ def word_separator() -> str:
     The search takes each word of a question as a prefix, and then applies neither stop words nor a stemmer.
     So the "a" in "add a server" would match every word that begins with that letter, and "upgrading" would
     miss "upgrade". Therefore filler words and common endings count as separators, like punctuation:
-    "How do I restore backups?" is searched as "restor backup". What remains must not split again, because
+    "How do I encrypt backups?" is searched as "encrypt backup". What remains must not split again, because
     the page that highlights those words splits them once more.
     """
     fillers = "|".join(f"[{word[0].upper()}{word[0]}]{word[1:]}" for word in FILLER_WORDS.split())
