@@ -25,7 +25,9 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain, cycle, islice, permutations
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
+
+from proconsul.dev import waiting
 
 T = TypeVar("T")
 ROOT = Path(__file__).parents[1]
@@ -36,6 +38,10 @@ LIMITS = {"limits": {"http_max_conns_per_client": 10000}}
 ACL = {"acl": {"enabled": True, "default_policy": "deny",
                "tokens": {"master": MASTER, "agent": MASTER}}}  # fmt: skip
 """Default deny; the agent may do everything."""
+until: Callable[..., Any] = partial(
+    waiting.until, timeout_s=START_S, interval_s=0.1, accept=bool, not_yet=()
+)
+"""Returns the first true result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,15 +161,6 @@ def request(
         connection.close()
 
 
-def until(what: str, done: Callable[[], bool], timeout_s: float = START_S) -> None:
-    """Returns once it is. Raises SystemExit after the timeout."""
-    deadline = time.monotonic() + timeout_s
-    while not done():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"{what}: not within {timeout_s:g} s")
-        time.sleep(0.1)
-
-
 @contextmanager
 def servers(
     chosen: Sequence[Program], network: str, config: Mapping[str, object]
@@ -178,7 +175,7 @@ def servers(
             for number, program in enumerate(chosen, 1)
         }
         for name, server in found.items():
-            until(f"{name} leads", partial(leads, server.host))
+            until(partial(leads, server.host), f"{name} leads")
         yield found
 
 

@@ -34,7 +34,7 @@ def measure(program: beside.Program, protocol: str) -> Iterator[tuple[str, float
         mesh_traffic.start_application(stack)
         mesh_traffic.start_mesh(stack, caller, callee)
         for route, port in ROUTES.items():
-            beside.until(f"{program.name}: a call, {route}", partial(mesh_traffic.responds, port))
+            beside.until(partial(mesh_traffic.responds, port), f"{program.name}: a call, {route}")
         for route, port in ROUTES.items():
             for label, value in mesh_traffic.measure_port(port).items():
                 yield f"{protocol.upper()}, {route}: {label}", value

@@ -61,13 +61,13 @@ def datacenter(
         servers = Quorum(
             tuple(stack.enter_context(beside.agent(program, h, role | common)) for h in hosts)
         )
-        beside.until(f"{program.name} elects a leader", lambda: all(map(beside.leads, hosts)))
+        beside.until(lambda: all(map(beside.leads, hosts)), f"{program.name} elects a leader")
         _fill(servers.leader())
         tokens = {"agent": beside.MASTER, "default": APPLICATION}
         role = {**secured(authority.client("dc1")), "acl": beside.ACL["acl"] | {"tokens": tokens}}
         role["dns_config"] = {"use_cache": True}  # Consul answers by itself only with this
         client = stack.enter_context(beside.agent(program, f"{network}.4", role | common))
-        beside.until(f"the client of {program.name} joins", lambda: beside.leads(client.host))
+        beside.until(lambda: beside.leads(client.host), f"the client of {program.name} joins")
         yield Datacenter(servers, client, role | common)
 
 
@@ -88,10 +88,10 @@ def write_policy(host: str, name: str, rules: str) -> None:
     # Consul 1.8 refuses this in its first seconds, until it has left the legacy mode of ACLs.
     policy = json.dumps({"Name": name, "Rules": rules}).encode()
     beside.until(
-        "a policy is written",
         lambda: (
             beside.request(host, "PUT", "/v1/acl/policy", policy, token=beside.MASTER)[0] == 200
         ),
+        "a policy is written",
     )
 
 

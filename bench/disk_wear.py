@@ -109,7 +109,7 @@ def start_consul(
             process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)
             stack.callback(process.wait)
             stack.callback(process.kill)
-        beside.until(f"Consul's {site} has a leader", partial(beside.leads, hosts[0]))
+        beside.until(partial(beside.leads, hosts[0]), f"Consul's {site} has a leader")
     return disks
 
 

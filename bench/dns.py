@@ -19,9 +19,12 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import dnslib
+
+from bench import beside
 
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
@@ -49,11 +52,8 @@ def server(program: str, host: str) -> Iterator[None]:
                    "-log-level", "err", "-data-dir", f"{scratch}/data"]  # fmt: skip
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            deadline = time.monotonic() + 30
-            while not put(host, "PUT", "/v1/catalog/register", row("n0", 0, "one")):
-                if time.monotonic() > deadline:
-                    raise SystemExit(f"{program} does not lead")
-                time.sleep(0.1)
+            register = partial(put, host, "PUT", "/v1/catalog/register", row("n0", 0, "one"))
+            beside.until(register, f"{program} leads", timeout_s=30)
             for n in range(1, 201):
                 put(host, "PUT", "/v1/catalog/register", row(f"n{n}", n, "many"))
             put(host, "POST", "/v1/query", {"Name": "q", "Service": {"Service": "one"}})

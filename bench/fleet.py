@@ -25,6 +25,7 @@ from pathlib import Path
 from bench.memory import cpu_s
 from bench.sites.figure import Figure, print_table
 from proconsul.dev import netns
+from proconsul.dev.waiting import WaitTimeoutError, equals, until
 from tests.e2e.nat_sites import TILL, NatSite, nat_sites
 from tests.e2e.setup_federation import Node
 
@@ -152,14 +153,23 @@ def _add_service(node: Node, arguments: str) -> None:
 
 
 def _await_calls(calls: list[tuple[Node, int, str]]) -> None:
-    """Raises `TimeoutError` unless each call succeeds once within `RECOVERY_S`."""
+    """Raises `WaitTimeoutError` unless each call succeeds once within `RECOVERY_S`."""
     deadline = time.monotonic() + RECOVERY_S
     for caller, port, datacenter in calls:
-        while _call(caller, port) != datacenter:
-            if time.monotonic() > deadline:
-                logs = caller.shell.logs()
-                raise TimeoutError(f"{caller.datacenter} cannot call {datacenter}:\n{logs}")
-            time.sleep(0.5)
+        what = f"{caller.datacenter} calls {datacenter}"
+        left_s = deadline - time.monotonic()
+        try:
+            until(
+                partial(_call, caller, port),
+                what,
+                left_s,
+                0.5,
+                accept=equals(datacenter),
+                not_yet=(),
+            )
+        except WaitTimeoutError as error:
+            error.add_note(caller.shell.logs())
+            raise
 
 
 def _call(caller: Node, port: int) -> str:

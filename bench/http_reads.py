@@ -61,7 +61,7 @@ def main() -> None:
                 beside.agent(program, f"127.57.2.{number}", {**role, **config})
             )
         for name, client in clients.items():
-            beside.until(f"the client of {name}", partial(responds, client.host, tokens[name]))
+            beside.until(partial(responds, client.host, tokens[name]), f"the client of {name}")
 
         def load(path: str) -> beside.Load:
             def run(name: str, agent: beside.Running) -> float:

@@ -57,7 +57,7 @@ def _request(method: str, path: str, body: bytes | None = None) -> bytes:
 
 
 def _wait_for_write() -> None:
-    beside.until("the server accepts a write", lambda: beside.leads(HOST), TIMEOUT_S)
+    beside.until(lambda: beside.leads(HOST), "the server accepts a write", timeout_s=TIMEOUT_S)
 
 
 def _verify(nodes: int) -> None:

@@ -30,6 +30,7 @@ from proconsul.dev.programs import Programs
 from proconsul.mesh.proxycfg.pools import SETTLING_S
 from proconsul.testing.worlds import NetnsNetwork, Software, WanLink, World, Worlds, WorldSpec
 from tests.e2e.exchanges.topology import TUNNEL, Service, Topology, running_topology
+from tests.support import waiting as async_waiting
 
 SERVICE = Service("files", "tcp", 8080)
 WEB = Service("web", "http", 8081)
@@ -136,9 +137,9 @@ class Trial:
         """Lets the previous row's data drain first."""
         self._network.shape_wan(WanLink(LINK.round_trip_s))
         await asyncio.sleep(4)
-        async with asyncio.timeout(120):
-            while await self._call() > 1:  # noqa: ASYNC110 - no event
-                await asyncio.sleep(0.5)
+        await async_waiting.until(
+            self._call, "the link is idle", 120, 0.5, accept=lambda took_s: took_s <= 1
+        )
         self._network.shape_wan(link)
         self._received_bytes = 0
 

@@ -19,6 +19,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from proconsul.dev.waiting import until
+
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
 HOST = "127.57.0.1"
@@ -60,10 +62,13 @@ def start(program: str, config: Path) -> tuple[subprocess.Popen[bytes], float]:
     began = time.monotonic()
     command = [program, "agent", "-config-file", str(config)]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    while not has_leader():
-        if process.poll() is not None or time.monotonic() > began + 60:
+
+    def leads() -> bool:
+        if process.poll() is not None:
             raise SystemExit(f"{program} did not start, try: {' '.join(command)}")
-        time.sleep(0.005)
+        return has_leader()
+
+    until(leads, f"{program} leads", 60, 0.005, accept=bool, not_yet=())
     return process, time.monotonic() - began
 
 

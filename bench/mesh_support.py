@@ -72,13 +72,14 @@ class Agent:
         return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        """Repeats a request until it succeeds, and returns its JSON. Exits after a minute."""
-        deadline = time.monotonic() + START_S
-        while (response := request(self.host, method, path, body))[0] != 200:
-            if time.monotonic() > deadline:
-                raise SystemExit(f"{method} {path} at {self.host} fails: {response}")
-            time.sleep(0.05)
-        return json.loads(response[1] or "null")
+        """Repeats a request until it succeeds, and returns its JSON. Fails after a minute."""
+        _, response = until(
+            lambda: request(self.host, method, path, body),
+            f"{method} {path} at {self.host}",
+            interval_s=0.05,
+            accept=lambda response: response[0] == 200,
+        )
+        return json.loads(response or "null")
 
     def register(self, service: dict[str, object]) -> None:
         """Registers a service with this agent."""
@@ -130,7 +131,7 @@ def federation(stack: ExitStack, *servers: int, program: Program = PROGRAM) -> l
         Datacenter(stack, number, count, program) for number, count in enumerate(servers, 1)
     ]
     for datacenter in datacenters:
-        until(f"{datacenter.client.host} gets a certificate", datacenter.is_ready)
+        until(datacenter.is_ready, f"{datacenter.client.host} gets a certificate")
     return datacenters
 
 

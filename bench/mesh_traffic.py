@@ -169,7 +169,7 @@ def traffic(stack: ExitStack, options: argparse.Namespace) -> None:
     start_mesh(stack, caller, callee)
     _start_static(stack, caller, callee)
     for port in (MESH_PORT, STATIC_PORT):
-        until(f"a call through port {port} succeeds", partial(responds, port))
+        until(partial(responds, port), f"a call through port {port} succeeds")
     rounds = [(measure_port(MESH_PORT), measure_port(STATIC_PORT)) for _ in range(options.rounds)]
     print(f"{'two sidecars and two gateways':44}{'ours':>11}{'static':>11}{'ratio':>11}")
     for label in rounds[0][0]:

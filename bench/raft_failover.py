@@ -27,6 +27,7 @@ from proconsul.dev.spec import Host, Software
 from proconsul.dev.world import World
 from tests.support.quorum_faults import Fault, Faults, quorum_spec
 from tests.support.traffic import Traffic
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[1]
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
@@ -51,20 +52,16 @@ class Cluster:
     async def leader(self) -> Host:
         """Returns the leader, once all servers agree on it and each accepts a write."""
         servers = self._world.servers()
-        deadline = time.monotonic() + SETTLED_S
-        while time.monotonic() < deadline:
-            try:
-                asked = [self._traffic.request(s, "GET", "/v1/status/leader") for s in servers]
-                said = {json.loads(response.body) for response in await asyncio.gather(*asked)}
-                written = [await self._write(server, 2.0) for server in servers]
-            except (OSError, ValueError):
-                written = []
-                said = set()
-            found = next((s for s in servers if said == {f"{s.lan}:8300"}), None)
-            if found is not None and all(written):
-                return found
-            await asyncio.sleep(0.1)
-        raise SystemExit(f"{self.name} has no leader")
+
+        async def agreed() -> Host | None:
+            asked = [self._traffic.request(s, "GET", "/v1/status/leader") for s in servers]
+            said = {json.loads(response.body) for response in await asyncio.gather(*asked)}
+            written = [await self._write(server, 2.0) for server in servers]
+            return next((s for s in servers if all(written) and said == {f"{s.lan}:8300"}), None)
+
+        return await until(
+            agreed, f"{self.name} has a leader", SETTLED_S, 0.1, not_yet=(OSError, ValueError)
+        )
 
     async def round(self, fault: Fault) -> None:
         """Take the leader away, measure, bring it back."""

@@ -26,6 +26,7 @@ from pathlib import Path
 
 from bench.http_load import Connection
 from bench.raft_writes import HTTP_PORT, OURS, THEIRS, write_for
+from proconsul.dev.waiting import Missing, until
 from proconsul.domain.base import encode
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
@@ -100,21 +101,22 @@ class OneServer:
     def start(self, path: str) -> float:
         """Seconds from exec until a consistent read of `path` answers 200."""
         began = time.perf_counter()
-        self._process = subprocess.Popen(
+        process = self._process = subprocess.Popen(
             self._command, stdout=subprocess.DEVNULL, stderr=(self.data / "err").open("wb")
         )
-        while time.perf_counter() < began + START_S and self._process.poll() is None:
-            try:
-                with socket.create_connection((self.host, HTTP_PORT), 5) as sock:
-                    sock.settimeout(30)
-                    connection = Connection(sock)
-                    connection.send("GET", f"{path}?consistent")
-                    if connection.receive()[0] == 200:
-                        return time.perf_counter() - began
-            except OSError:
-                pass
-            time.sleep(0.01)
-        raise SystemExit(f"{self._command} does not answer: {(self.data / 'err').read_text()}")
+
+        def answers() -> float:
+            if process.poll() is not None:
+                raise SystemExit(f"{self._command} has ended: {(self.data / 'err').read_text()}")
+            with socket.create_connection((self.host, HTTP_PORT), 5) as sock:
+                sock.settimeout(30)
+                connection = Connection(sock)
+                connection.send("GET", f"{path}?consistent")
+                if (status := connection.receive()[0]) != 200:
+                    raise Missing(f"status 200 instead of {status}")
+                return time.perf_counter() - began
+
+        return until(answers, f"{self._command} answers", START_S, 0.01)
 
     def resident_mb(self) -> float:
         """Its resident memory."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import gc
+import math
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable
@@ -31,6 +32,7 @@ from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
 from proconsul.server.fsm import RaftFsm
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support.waiting import until
 
 ADDRESS = "127.0.0.1:1"
 
@@ -111,8 +113,7 @@ async def measure(options: argparse.Namespace, path: Path) -> None:
     print(f"{'restored at the start':28}{time.perf_counter() - began:7.2f} s")
     gc.freeze()
     gc.enable()
-    while not node.is_leader:  # noqa: ASYNC110 - it tells by polling as well
-        await asyncio.sleep(0.05)
+    await until(lambda: node.is_leader, timeout_s=math.inf, interval_s=0.05)
     load = Load(node, options.keys, options.clients)
     async with load.running():
         await load.during("writes alone", asyncio.sleep(options.seconds))

@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.http_load import Connection
+from proconsul.dev.waiting import until
 
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
@@ -42,24 +43,22 @@ class Cluster:
 
     def leader(self) -> str:
         """The leader's host, once one says so and takes a write."""
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
-            for host in self.hosts:
-                try:
-                    with socket.create_connection((host, HTTP_PORT), 2) as sock:
-                        connection = Connection(sock)
-                        connection.send("GET", "/v1/status/leader")
-                        status, _, body = connection.receive()
-                        leader = json.loads(body).rpartition(":")[0] if status == 200 else ""
-                        if leader != host:
-                            continue
-                        connection.send("PUT", "/v1/kv/bench/start", VALUE)
-                        if connection.receive()[0] == 200:
-                            return host
-                except OSError:
-                    continue
-            time.sleep(0.1)
-        raise SystemExit(f"no leader among {', '.join(self.hosts)}")
+        what = f"a leader among {', '.join(self.hosts)}"
+        return until(lambda: next(filter(_leads, self.hosts), ""), what, START_S, 0.1, accept=bool)
+
+
+def _leads(host: str) -> bool:
+    try:
+        with socket.create_connection((host, HTTP_PORT), 2) as sock:
+            connection = Connection(sock)
+            connection.send("GET", "/v1/status/leader")
+            status, _, body = connection.receive()
+            if status != 200 or json.loads(body).rpartition(":")[0] != host:
+                return False
+            connection.send("PUT", "/v1/kv/bench/start", VALUE)
+            return connection.receive()[0] == 200
+    except OSError:
+        return False
 
 
 @contextmanager

@@ -88,7 +88,7 @@ def main() -> None:
             client = f"{CLIENTS}.{number}"
             server = servers[program.name].host
             stack.enter_context(beside.agent(program, client, {"retry_join": [server]}))
-            beside.until(f"the client of {program.name} joins", partial(beside.leads, client))
+            beside.until(partial(beside.leads, client), f"the client of {program.name} joins")
             registration(client, server)  # The first one opens connections.
             hosts[program.name] = client, server
         for _ in range(options.rounds):

@@ -16,6 +16,7 @@ import subprocess
 import time
 
 from bench.beside import START_S, Program, Running, arguments, programs, request
+from proconsul.dev.waiting import equals, until
 
 HOST = "127.63.1.1"
 PAUSE_S = 0.005
@@ -36,11 +37,14 @@ def agent(program: Program) -> Cost:
     """Starts a dev agent and stops it once it has answered."""
     began = time.perf_counter()
     process = launch(program, "agent", "-dev", "-bind", HOST, "-client", HOST)
+
+    def status() -> int:
+        if process.poll() is not None:
+            raise SystemExit(f"{program.name}: the agent has ended")
+        return request(HOST, "GET", "/v1/kv/x")[0]
+
     try:
-        while request(HOST, "GET", "/v1/kv/x")[0] != 404:
-            if process.poll() is not None or time.perf_counter() > began + START_S:
-                raise SystemExit(f"{program.name}: the agent does not answer")
-            time.sleep(PAUSE_S)
+        until(status, f"{program.name} answers", START_S, PAUSE_S, accept=equals(404))
         return time.perf_counter() - began, Running(HOST, process.pid).cpu_s()
     finally:
         process.kill()

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.beside import Running
+from proconsul.dev.waiting import WaitTimeoutError, until
 from tests.support.certs import TestAuthority
 
 SERVERS = 3
@@ -102,16 +103,16 @@ class Cluster:
 
     def _wait_for_agreement(self, timeout_s: float) -> Leadership | None:
         """Waits until all servers name one leader of one term. Returns None after the timeout."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            try:
-                found = {self._leadership_at(host) for host in self.servers}
-            except OSError:
-                found = set()
-            if len(found) == 1 and (agreed := next(iter(found))).leader:
-                return agreed
-            time.sleep(0.2)
-        return None
+        try:
+            (agreed,) = until(
+                lambda: {self._leadership_at(host) for host in self.servers},
+                timeout_s=timeout_s,
+                interval_s=0.2,
+                accept=lambda found: len(found) == 1 and next(iter(found)).leader,
+            )
+        except WaitTimeoutError:
+            return None
+        return agreed
 
     def losses(self, leadership: Leadership) -> list[str]:
         """Returns what the cluster has lost: an agent's process, its leader, or a member."""

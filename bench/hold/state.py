@@ -8,9 +8,11 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import TypeAlias
 
 from bench.hold.cluster import IDLE_S, MASTER, Cluster
+from proconsul.dev.waiting import until
 
 NODES = 2_000
 INSTANCES_PER_NODE = 5
@@ -121,14 +123,8 @@ def _keys(count: int) -> Iterator[dict[str, object]]:
 
 def _token(cluster: Cluster, leader: str, name: str, rules: str) -> str:
     """The secret of a new token. ACLs are usable only some time after an election."""
-    deadline = time.monotonic() + _START_S
-    while True:
-        try:
-            cluster.request("PUT", "/v1/acl/policy", {"Name": name, "Rules": rules}, host=leader)
-            break
-        except OSError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.5)
+    policy = {"Name": name, "Rules": rules}
+    create = partial(cluster.request, "PUT", "/v1/acl/policy", policy, host=leader)
+    until(create, f"the policy {name} is created", _START_S, 0.5)
     made = cluster.request("PUT", "/v1/acl/token", {"Policies": [{"Name": name}]}, host=leader)
     return str(made["SecretID"])

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import collections
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import grpc
 from envoy.service.discovery.v3 import discovery_pb2
@@ -14,6 +14,7 @@ from bench.hold.cluster import GRPC_PORT, SERVER_NAME
 from bench.hold.scenario import Scenario
 from bench.hold.senders import SECONDS_MAX, Send, Target, connect, summarize
 from bench.hold.state import NOBODY
+from proconsul.dev.waiting import until
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 CLUSTERS = "type.googleapis.com/envoy.config.cluster.v3.Cluster"
@@ -26,14 +27,8 @@ _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 
 def open_grpc_port(target: Target) -> None:
     """Registers a gateway with the leader, which then opens its gRPC port. Raises OSError."""
     target.cluster.request("PUT", _REGISTER, _GATEWAY, host=target.leader)
-    deadline = time.monotonic() + SECONDS_MAX
-    while True:
-        try:
-            return connect(target.leader, GRPC_PORT).close()
-        except ConnectionRefusedError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.05)
+    dial = partial(connect, target.leader, GRPC_PORT)
+    until(dial, "the gRPC port opens", SECONDS_MAX, not_yet=(ConnectionRefusedError,)).close()
 
 
 def _subscription(names: int) -> bytes:

@@ -43,8 +43,8 @@ def _start(stack: ExitStack, program: beside.Program, host: str) -> beside.Runni
     role = {"server": True, "bootstrap": True} if host == SERVER else {"retry_join": [SERVER]}
     agent = stack.enter_context(beside.agent(program, host, _COMMON | role))
     leaf = partial(beside.request, host, "GET", "/v1/agent/connect/ca/leaf/probe")
-    beside.until(f"{host} has a leader", partial(beside.leads, host))
-    beside.until(f"{host} gets a certificate", lambda: leaf(token=beside.MASTER)[0] == 200)
+    beside.until(partial(beside.leads, host), f"{host} has a leader")
+    beside.until(lambda: leaf(token=beside.MASTER)[0] == 200, f"{host} gets a certificate")
     return agent
 
 

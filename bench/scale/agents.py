@@ -33,17 +33,17 @@ def fetch(
 def wait_for(
     host: str, path: str, wanted: Callable[[bytes], bool] = bool, since: float | None = None
 ) -> None:
-    """Polls until a GET succeeds with a `wanted` body. Raises SystemExit after `WAIT_MAX_S`.
+    """Polls until a GET succeeds with a `wanted` body. Raises WaitTimeoutError after `WAIT_MAX_S`.
 
     The limit counts from `since`, a value of `time.perf_counter`, so that several waits can share it.
     """
-    deadline = (since or time.perf_counter()) + WAIT_MAX_S
-    while time.perf_counter() < deadline:
-        status, body = beside.request(host, "GET", path, b"")
-        if status == 200 and wanted(body):
-            return
-        time.sleep(0.05)
-    raise SystemExit(f"GET {host}{path}: no expected response within {WAIT_MAX_S:g} s")
+    beside.until(
+        lambda: beside.request(host, "GET", path, b""),
+        f"GET {host}{path}",
+        timeout_s=WAIT_MAX_S - (time.perf_counter() - since if since else 0),
+        interval_s=0.05,
+        accept=lambda response: response[0] == 200 and wanted(response[1]),
+    )
 
 
 def memory_mb(agent: beside.Running) -> float:

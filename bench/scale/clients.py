@@ -35,7 +35,7 @@ def measure(program: beside.Program, clients: int = 100) -> dict[str, float]:
         role = {"server": True, "bootstrap_expect": len(_SERVERS), "retry_join": _SERVERS,
                 "retry_interval": "1s"}  # fmt: skip
         servers = _start(stack, program, _SERVERS, role)
-        beside.until("the servers elect a leader", lambda: beside.leads(_SERVERS[0]))
+        beside.until(lambda: beside.leads(_SERVERS[0]), "the servers elect a leader")
         hosts = [f"127.18.{1 + number // 250}.{1 + number % 250}" for number in range(clients)]
         began = time.perf_counter()
         agents = _start(stack, program, hosts, {})

@@ -52,7 +52,7 @@ def _run_server(program: beside.Program) -> list[float]:
         with beside.agent(
             program, HOST, role | secured(authority.server("server", "dc1"))
         ) as server:
-            beside.until("the server leads", partial(beside.leads, HOST))
+            beside.until(partial(beside.leads, HOST), "the server leads")
             return uvloop.run(_costs_ms(server, load_config(flags).config))
 
 

@@ -116,7 +116,9 @@ class _Pair:
         """Creates a row, and returns the time until the secondary has it."""
         path = kind.write(self.primary.host, f"last-{time.time_ns()}")
         began = time.monotonic()
-        beside.until(f"the {kind.title} arrives", partial(_has, self.secondary.host, path), 600)
+        beside.until(
+            partial(_has, self.secondary.host, path), f"the {kind.title} arrives", timeout_s=600
+        )
         return time.monotonic() - began
 
     def change(self, kind: _Kind, number: int) -> None:

@@ -34,9 +34,11 @@ from bench.http_session import session
 from bench.sizing.simulated_client import INSTANCES, SimulatedClient, handshake_step
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.load import load_config
+from proconsul.dev.waiting import WaitTimeoutError
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.settings.agent import AgentConfig
 from tests.support.certs import TestAuthority
+from tests.support.waiting import until
 
 CHECKOUT = Path(proconsul.__file__).parents[2]
 """The server runs the same code as the clients in this process."""
@@ -91,11 +93,10 @@ async def start_clients(
 
 
 async def until_current(clients: Sequence[SimulatedClient], since: float) -> None:
-    """Waits until the server has confirmed all views after `since`. Raises TimeoutError."""
-    async with asyncio.timeout(RECOVERY_S_MAX):
-        for client in clients:
-            while not client.is_current(since):  # noqa: ASYNC110 - views have no event for this
-                await asyncio.sleep(0.05)
+    """Waits until the server has confirmed all views after `since`. Raises WaitTimeoutError."""
+    deadline = time.monotonic() + RECOVERY_S_MAX
+    for client in clients:
+        await until(partial(client.is_current, since), "", deadline - time.monotonic(), 0.05)
 
 
 async def churn(clients: Sequence[SimulatedClient], seconds: float) -> int:
@@ -128,15 +129,12 @@ async def recover(
     own_cpu_s = time.process_time()
     server = process.enter_context(run_server())
     try:
-        while not await asyncio.to_thread(beside.leads, HOST):
-            if time.monotonic() > began + RECOVERY_S_MAX:
-                raise TimeoutError
-            await asyncio.sleep(0.1)
+        await until(lambda: asyncio.to_thread(beside.leads, HOST), "", RECOVERY_S_MAX, 0.1)
         for client in clients:  # A restarted server causes a comparison with the catalog.
             client.sync.server_joined()
         await until_current(clients, began)
         recovery = f"{time.monotonic() - began:.0f}"
-    except TimeoutError:
+    except WaitTimeoutError:
         recovery = f"more than {time.monotonic() - began:.0f}"
     dials = sum(client.dials for client in clients) - dials_before
     row = [server.cpu_s(), server.memory_mib("VmHWM")]
@@ -153,7 +151,7 @@ async def measure(
             **secured(authority.server("server", "dc1"))}  # fmt: skip
     run_server = partial(beside.agent, beside.ours("ours", CHECKOUT), HOST, role)
     server = process.enter_context(run_server())
-    beside.until("the server leads", partial(beside.leads, HOST))
+    beside.until(partial(beside.leads, HOST), "the server leads")
     (directory / "client.json").write_text(json.dumps(secured(authority.client("dc1"))))
     flags = ["-config-file", f"{directory}/client.json", "-bind", HOST, "-data-dir", str(directory)]
     delays_s: list[float] = []

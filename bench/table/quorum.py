@@ -49,7 +49,7 @@ def quorum(program: beside.Program, network: str, *, filled: bool = True) -> Ite
     with ExitStack() as stack:
         servers = Quorum(tuple(stack.enter_context(beside.agent(program, h, role)) for h in hosts))
         for host in hosts:
-            beside.until(f"{program.name} at {host}", partial(beside.leads, host))
+            beside.until(partial(beside.leads, host), f"{program.name} at {host}")
         if filled:
             _fill(servers.leader())
         yield servers

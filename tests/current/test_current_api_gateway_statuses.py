@@ -97,7 +97,7 @@ def _write(servers: list[AgentProcess], *entries: Json) -> None:
     for server in servers:
         for entry in entries:
             server.put("/v1/config", entry)
-    until(partial(_agree, servers), step=1)
+    until(partial(_agree, servers), interval_s=1)
 
 
 def test_statuses_and_bindings_equal_consuls(servers: list[AgentProcess]) -> None:

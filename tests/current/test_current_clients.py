@@ -159,6 +159,6 @@ def test_a_server_forwards_to_a_leader_of_the_other_program(pair: Pair) -> None:
     )
     agents = [acl_ready(follower), site.clients[pair.program]]
     reads = [step for step in READS if not step[1].startswith(("agent/service", "operator/"))]
-    until(lambda: not compare(agents, reads), step=1)
+    until(lambda: not compare(agents, reads), interval_s=1)
     for entry in ENTRIES:
         assert call_json(follower, "PUT", "/v1/config", entry | {"Meta": {"through": "s2"}})

@@ -84,7 +84,7 @@ def all_deny(everybody: list[AgentProcess], *names: str) -> None:
         assert {a.name: denied(a) for a in everybody} == {a.name: set(names) for a in everybody}
         return True
 
-    until(check, 40, 0.2)
+    until(check, timeout_s=40, interval_s=0.2)
 
 
 def with_both_forms(server: AgentProcess) -> str:
@@ -113,7 +113,7 @@ def lead(agents: Agents, server: AgentProcess) -> None:
                 other.request("POST", "/v1/operator/raft/transfer-leader")
         return server.leader().startswith(server.address) and bool(server.put("/v1/kv/led", b""))
 
-    until(transferred, 45, step=1.0)
+    until(transferred, timeout_s=45, interval_s=1.0)
 
 
 def agree(servers: list[AgentProcess]) -> None:
@@ -121,7 +121,7 @@ def agree(servers: list[AgentProcess]) -> None:
         assert stored(servers[0]) == stored(servers[1])
         return True
 
-    until(check, 10)
+    until(check, timeout_s=10)
 
 
 def test_a_quorum_keeps_both_forms_and_agrees_under_either_leader(agents: Agents) -> None:
@@ -213,7 +213,7 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
         theirs.put("/v1/config", row)
     dc2: dict[str, Any] = {"datacenter": "dc2", "retry_join_wan": [theirs.address], "acl": ACL}
     ours2 = ready(agents.server(OURS, "s", **dc2, **QUORUM))
-    until(lambda: ours2.cli(OURS, "federation", "status")[0] == 0, step=1)
+    until(lambda: ours2.cli(OURS, "federation", "status")[0] == 0, interval_s=1)
     assert denied(ours2) == denied(ours2, "api") == {"web"}
     lua = {
         "Name": "builtin/lua",
@@ -246,7 +246,11 @@ def test_a_federation_that_came_from_consul_promotes_without_conflicts(agents: A
     row_id = create(ready(theirs), "old", "db", "deny")
     ready(old).put("/v1/snapshot", theirs.request("GET", "/v1/snapshot")[2])
     new = ready(agents.server(OURS, "new", datacenter="dc2", retry_join_wan=[old.address], **MESH))
-    until(lambda: new.cli(OURS, "federation", "promote", "-dry-run", "dc2")[0] == 0, 30, 1)
+    until(
+        lambda: new.cli(OURS, "federation", "promote", "-dry-run", "dc2")[0] == 0,
+        timeout_s=30,
+        interval_s=1,
+    )
     status, *output = new.cli(OURS, "federation", "promote", "dc2")
     assert status == 0, output
     create(old, "new", "db", "deny")

@@ -212,7 +212,7 @@ def test_consul_joins_once_it_can_store_the_state_and_either_one_leads(agents: A
             return states[0]
 
         fsm = Fsm()
-        fsm.restore([until(same_state, 20, step=2)])
+        fsm.restore([until(same_state, timeout_s=20, interval_s=2)])
         secrets.append(fsm.store.metadata.row(SERVER_TOKEN).value)
     assert [ours.request("GET", f"/v1/acl/tokens?token={secret}")[0] for secret in secrets[1:]] == [
         403,

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.peering.service_names import exported_sni
 from tests.current.roles_support import PROGRAMS, command_of
@@ -19,6 +20,7 @@ from tests.interop.agent_support import AgentProcess, Agents, until
 from tests.interop.envoy_support import envoy_binary
 from tests.interop.peer_callers_support import HOST, Callers, allow, serve_applications
 from tests.interop.peer_stream_support import Side, changes_arrive
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 PROTOCOLS = {"db": "tcp", "api": "http"}
@@ -100,7 +102,7 @@ async def test_only_the_allowed_service_of_the_peer_passes(
             db, api = (exported_sni(name, "peer", domain) for name in PROTOCOLS)
             web = leaf_of(west, "web")
             shop = leaf_of(west, "shop")
-            await callers.until(lambda: callers.hears(web, db))
-            await callers.until(lambda: callers.status(web, api), 200)
+            await eventually(lambda: callers.hears(web, db))
+            await eventually(lambda: callers.status(web, api), accept=equals(200))
             assert await callers.status(shop, api) == 403
             assert not sidecars.ours or not await callers.hears(shop, db)  # Consul's let it listen

@@ -75,4 +75,4 @@ def let_lead(side: Side, server: AgentProcess) -> None:
             side.call("POST", f"operator/raft/transfer-leader?id={row['ID']}")
         return bool(row["Leader"])
 
-    until(leads, step=1.0)
+    until(leads, interval_s=1.0)

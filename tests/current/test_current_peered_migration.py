@@ -97,7 +97,7 @@ def _assert_safe(server: AgentProcess) -> None:
         assert report["Verdict"] == "safe", report
         return True
 
-    until(check, step=2)  # autopilot needs some seconds to call all servers healthy
+    until(check, interval_s=2)  # autopilot needs some seconds to call all servers healthy
 
 
 def _replace(cluster: Side, server: AgentProcess, program: tuple[str, ...]) -> None:
@@ -135,7 +135,7 @@ def _assert_changes_flow(cluster: Side, peer: Side, port: int) -> None:
 def _assert_api_works(agent: AgentProcess, peer: Side) -> None:
     def ask(method: str, path: str, body: Any = None) -> Any:
         """Consul's agents need a moment to notice that a server is gone."""
-        return until(lambda: [call_json(agent, method, f"/v1/{path}", body)], 30)[0]
+        return until(lambda: [call_json(agent, method, f"/v1/{path}", body)], timeout_s=30)[0]
 
     until(lambda: ask("GET", "peering/peer")["StreamStatus"]["ImportedServices"])
     assert ask("GET", "peering/peer")["Remote"]["Datacenter"] == peer.name

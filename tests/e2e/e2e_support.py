@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -33,6 +34,10 @@ HEALED_S = 30.0 if QUIET_MACHINE else WAIT_TIMEOUT_S
 LEAVE_S = WAIT_TIMEOUT_S
 """A leave is answered once it is done, the drain included."""
 RPC_PORT = 8300
+settles: Callable[..., Any] = partial(
+    until, interval_s=0.2, not_yet=(OSError, AssertionError, LookupError)
+)
+"""Waits until a function's assertions about eventually consistent state hold."""
 
 
 def measured(what: str, condition: Callable[[], T], timeout_s: float = HEALED_S) -> T:
@@ -41,18 +46,6 @@ def measured(what: str, condition: Callable[[], T], timeout_s: float = HEALED_S)
     result = until(condition, what, timeout_s)
     print(f"[measured] {what}: {time.monotonic() - started:.2f} s")
     return result
-
-
-def settles(check: Callable[[], T], timeout_s: float = WAIT_TIMEOUT_S) -> T:
-    """Waits until the assertions about eventually consistent state in `check` hold. Raises WorldError."""
-
-    def condition() -> T:
-        try:
-            return check()
-        except (AssertionError, LookupError) as error:
-            raise Missing(str(error)) from error
-
-    return until(condition, check.__name__, timeout_s, 0.2)
 
 
 def proven(what: str, prove: Callable[[World, float], object], world: World) -> float:

@@ -12,7 +12,7 @@ import socket
 import ssl
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,7 +24,7 @@ from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, call
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 
 T = TypeVar("T")
@@ -116,7 +116,10 @@ class Case(contextlib.ExitStack):
 
     def grpc_ping(self, port: int) -> None:
         argv = self.world.network.command(self.host(), [*GRPC_PING, "ping", str(port)])
-        becomes(lambda: subprocess.run(argv, stdout=subprocess.PIPE, check=False).stdout, b"hello")
+        until(
+            lambda: subprocess.run(argv, stdout=subprocess.PIPE, check=False).stdout,
+            accept=equals(b"hello"),
+        )
 
     def client(self, port: int) -> Api:
         return self.mesh.client(self.host(), port)
@@ -134,7 +137,7 @@ class Case(contextlib.ExitStack):
         """Waits until the host accepts a connection."""
         host = self.host(datacenter)
         network = self.world.network
-        return eventually(lambda: network.connect(host, ("127.0.0.1", port), 5))
+        return until(lambda: network.connect(host, ("127.0.0.1", port), 5))
 
     def tls_context(self) -> ssl.SSLContext:
         """Returns a client's context that trusts the roots of the mesh."""
@@ -150,7 +153,7 @@ class Case(contextlib.ExitStack):
             with self.connect(port, datacenter) as raw, context.wrap_socket(raw) as stream:
                 return stream.getpeercert(binary_form=True) or b""
 
-        extensions = x509.load_der_x509_certificate(eventually(handshake)).extensions
+        extensions = x509.load_der_x509_certificate(until(handshake)).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return [name.value for name in names]
 
@@ -172,7 +175,7 @@ class Case(contextlib.ExitStack):
     def _is_up(self, instance: Instance) -> None:
         datacenter = instance.host.datacenter.name
         self.presents(instance.public_port, instance.name, datacenter)
-        becomes(lambda: self.passing(instance.name, datacenter).count(instance.id), 1)
+        until(lambda: self.passing(instance.name, datacenter).count(instance.id), accept=equals(1))
         assert set(instance.admin.stats("update_rejected").values()) == {0}
 
     def _allow(self, source: str) -> None:
@@ -180,21 +183,12 @@ class Case(contextlib.ExitStack):
             self.callback(self.mesh.primary.delete, self.mesh.intention(source, "*", "allow"))
 
 
-def eventually(attempt: Callable[[], T]) -> T:
-    return until(attempt, "the condition", WAIT_TIMEOUT_S)
-
-
-def becomes(read: Callable[[], object], wanted: object) -> None:
-    def check() -> None:
-        if (found := read()) != wanted:
-            raise Missing(f"it is {found!r}")
-
-    until(check, f"the value becomes {wanted!r}", WAIT_TIMEOUT_S)
-
-
 def has_endpoints(admin: EnvoyAdmin, cluster: str, healthy: int, unhealthy: int = 0) -> None:
     counts = {"HEALTHY": healthy, "UNHEALTHY": unhealthy}
-    becomes(lambda: admin.health(cluster), {key: count for key, count in counts.items() if count})
+    until(
+        lambda: admin.health(cluster),
+        accept=equals({key: count for key, count in counts.items() if count}),
+    )
 
 
 def connections(admin: EnvoyAdmin, cluster: str) -> int:
@@ -205,6 +199,6 @@ def connections(admin: EnvoyAdmin, cluster: str) -> int:
 
 def assert_served_by(client: Api, instance: str, path: str = "/", **headers: str) -> Json:
     """Waits for a successful call. It must have brought its body to this instance."""
-    response = eventually(lambda: call(client, path, "hello", headers))
+    response = until(lambda: call(client, path, "hello", headers))
     assert (response["name"], response["body"]) == (instance, "hello")
     return response

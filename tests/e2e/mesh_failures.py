@@ -16,8 +16,9 @@ from functools import partial
 from proconsul.dev import proof
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
 from proconsul.dev.process import Process
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
-from tests.e2e.mesh_cases import GRPC_PING, HTTP, becomes
+from tests.e2e.mesh_cases import GRPC_PING, HTTP
 
 PROTOCOLS = ("tcp", "http")
 MODES = ("local", "remote")
@@ -86,7 +87,10 @@ class Services:
         """Waits until these instances answer three calls in a row on every route."""
 
         def wait(route: tuple[str, str]) -> None:
-            becomes(lambda: {(*route, self.call(*route)) for _ in range(3)}, {(*route, label)})
+            until(
+                lambda: {(*route, self.call(*route)) for _ in range(3)},
+                accept=equals({(*route, label)}),
+            )
 
         with ThreadPoolExecutor(len(self.routes)) as pool:
             list(pool.map(wait, self.routes))
@@ -96,8 +100,9 @@ class Services:
         proof.whole(self.world, WAIT_TIMEOUT_S)
         names = [dc.name for dc in self.world.spec.datacenters]
         api = self.mesh.primary
-        becomes(
-            lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)], []
+        until(
+            lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)],
+            accept=equals([]),
         )
         self.are_served_by("home")
 
@@ -129,7 +134,7 @@ class Services:
             for instance in instances:
                 api = self.world.api(instance.host)
                 path = f"/v1/agent/service/maintenance/{instance.id}"
-                becomes(partial(api.put, path, enable=enable), b"")
+                until(partial(api.put, path, enable=enable), accept=equals(b""))
 
         switch("true")
         try:
@@ -167,7 +172,10 @@ def _start_and_wait(processes: list[Process]) -> None:
     sizes = {process.log: process.log.stat().st_size for process in processes}
     for process in processes:
         process.start()
-    becomes(lambda: [log for log, size in sizes.items() if log.stat().st_size == size], [])
+    until(
+        lambda: [log for log, size in sizes.items() if log.stat().st_size == size],
+        accept=equals([]),
+    )
 
 
 @contextlib.contextmanager

@@ -11,8 +11,8 @@ from dnslib import RCODE, DNSRecord
 
 from proconsul.dev import netns
 from proconsul.dev.mesh import Instance, Mesh, call, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import NetnsNetwork, World
-from tests.e2e.mesh_cases import becomes
 
 PORTS = {"ports": {"grpc": 8502, "dns": 8600}}
 
@@ -61,11 +61,12 @@ class Deployment:
 
     def is_served_by(self, datacenter: str) -> None:
         self.web.reaches("api", datacenter)
-        becomes(
-            lambda: call(self.ingress, headers={"Host": "api.ingress.consul"})["name"], datacenter
+        until(
+            lambda: call(self.ingress, headers={"Host": "api.ingress.consul"})["name"],
+            accept=equals(datacenter),
         )
-        becomes(lambda: self.resolve("api.service"), datacenter)
-        becomes(lambda: self.resolve("api.service", label="dc2-s1"), datacenter)
+        until(lambda: self.resolve("api.service"), accept=equals(datacenter))
+        until(lambda: self.resolve("api.service", label="dc2-s1"), accept=equals(datacenter))
 
     def order(self) -> list[str]:
         chain = self.api.get("/v1/discovery-chain/api")["Chain"]

@@ -22,8 +22,8 @@ import grpc
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Json, Mesh
 from proconsul.dev.process import Process
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import Api, ApiError, World
-from tests.e2e.mesh_cases import eventually
 from tests.e2e.pairwise_cases import SIDECARS
 
 PATH = "/test.App/Name"
@@ -100,8 +100,8 @@ class Federation:
         secondary = self.world.api(self.world.servers("dc2")[0])
         policy = json.loads(primary.put("/v1/acl/policy", {"Name": "cases", "Rules": rules}))
         token = json.loads(primary.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}))
-        eventually(lambda: secondary.get(f"/v1/acl/policy/{policy['ID']}", stale=1))
-        eventually(lambda: secondary.get(f"/v1/acl/token/{token['AccessorID']}", stale=1))
+        until(lambda: secondary.get(f"/v1/acl/policy/{policy['ID']}", stale=1))
+        until(lambda: secondary.get(f"/v1/acl/token/{token['AccessorID']}", stale=1))
         return str(token["SecretID"])
 
     def _start(self, datacenter: str, proxy_id: str, **definition: Any) -> None:

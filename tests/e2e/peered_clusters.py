@@ -16,6 +16,7 @@ from uuid import uuid4
 from proconsul.dev import proof
 from proconsul.dev.mesh import Json, Mesh, upstream
 from proconsul.dev.spec import GRPC_PORT, HTTP_PORT
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import (
     AclSpec,
     Api,
@@ -27,7 +28,6 @@ from proconsul.testing.worlds import (
     WorldSpec,
 )
 from tests.e2e.e2e_support import gateways_pass, settles
-from tests.e2e.mesh_cases import eventually
 from tests.support import peers
 
 DATACENTER = "primary"
@@ -81,7 +81,7 @@ class Cluster(Mesh):
         consumers = [{"Peer": self.peer}]
         services = [{"Name": name, "Consumers": consumers} for name in sorted(self._exported)]
         entry = {"Kind": "exported-services", "Name": "default", "Services": services}
-        eventually(lambda: self.operator.put("/v1/config", entry))
+        until(lambda: self.operator.put("/v1/config", entry))
 
     def allow(self, destination: str, *sources: str, **rule: object) -> None:
         """Replaces the intentions of a service by one for each of these services of the peer."""
@@ -107,9 +107,7 @@ class Pair:
 
     def establish(self) -> None:
         request = {"PeerName": self.east.peer}
-        token = json.loads(
-            eventually(lambda: self.east.operator.post("/v1/peering/token", request))
-        )
+        token = json.loads(until(lambda: self.east.operator.post("/v1/peering/token", request)))
         self.west.operator.post("/v1/peering/establish", {"PeerName": self.west.peer, **token})
         self.changes_flow()
 
@@ -125,7 +123,7 @@ class Pair:
                 assert side.peering()["State"] == "ACTIVE", side.peering()
                 assert [row["Service"]["Meta"] for row in side.imported("beacon")] == [meta]
 
-        settles(both_have_the_change, STREAM_S)
+        settles(both_have_the_change, timeout_s=STREAM_S)
 
 
 @contextmanager

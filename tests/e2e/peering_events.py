@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from functools import partial
 
 from proconsul.dev.mesh import Instance, call
+from proconsul.dev.waiting import equals, until
 from proconsul.pki import certs
 from proconsul.pki.certificates import authorities_of, facts_of
 from tests.e2e.e2e_support import leader_of, settles
-from tests.e2e.mesh_cases import becomes, eventually
 from tests.e2e.peered_clusters import DATACENTER, Cluster, Pair
 
 CALL_INTERVAL_S = 0.1
@@ -104,11 +104,14 @@ def dead_leader(side: Cluster) -> Iterator[None]:
     side.world.agent(leader).kill()
     yield
     side.world.start_agent(leader)
-    becomes(lambda: side.primary.get("/v1/operator/autopilot/health")["FailureTolerance"], 1)
+    until(
+        lambda: side.primary.get("/v1/operator/autopilot/health")["FailureTolerance"],
+        accept=equals(1),
+    )
 
 
 def active_root(side: Cluster) -> str:
-    roots = eventually(partial(side.primary.get, "/v1/connect/ca/roots"))["Roots"]
+    roots = until(partial(side.primary.get, "/v1/connect/ca/roots"))["Roots"]
     return str(next(root["RootCert"] for root in roots if root["Active"]))
 
 
@@ -151,10 +154,10 @@ def replace_gateway(side: Cluster, other: Cluster) -> None:
             if host["health_status"].get("eds_health_status") != "UNHEALTHY"
         }
 
-    becomes(peer_calls, {old.wan, new.wan})
-    becomes(lambda: len(other.imported("db", "connect")), 2)
+    until(peer_calls, accept=equals({old.wan, new.wan}))
+    until(lambda: len(other.imported("db", "connect")), accept=equals(2))
     world.api(old).put("/v1/agent/service/maintenance/mesh-gateway", enable="true")
-    becomes(peer_calls, {new.wan})
+    until(peer_calls, accept=equals({new.wan}))
     time.sleep(3)  # calls in flight end, and our own sidecars get their endpoints too
     world.api(old, 60).put("/v1/agent/leave")
     world.retire(old)

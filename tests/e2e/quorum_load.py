@@ -23,6 +23,7 @@ from proconsul.dev.spec import Host, Software
 from proconsul.dev.world import World
 from tests.support.linearizability import Operation, OperationKind
 from tests.support.traffic import AgentResponse, NotSentError, Traffic
+from tests.support.waiting import until
 
 BEAT_S = 0.04
 """Between writes of the beat. They go to the agents in turn, whether earlier ones were answered
@@ -77,22 +78,25 @@ class Load:
 
         Real Consul's servers keep a connection that swallows everything for up to 40 s.
         """
-        deadline = asyncio.get_running_loop().time() + waiting.WAIT_TIMEOUT_S
-        while True:
+
+        async def leader_of_all() -> Host:
             servers = [h for h in self.world.servers() if self.world.agent(h).running]
-            try:
-                leaders = {await self._leader_at(host) for host in servers}
-                leader = next((host for host in servers if leaders == {f"{host.lan}:8300"}), None)
-                if leader is None:
-                    raise OSError(f"they speak of {leaders}")
-                for host in servers:
-                    if host.software is Software.PROCONSUL:
-                        await self._read(host, "settled")
-                return leader
-            except (OSError, RefusedError) as error:
-                if asyncio.get_running_loop().time() > deadline:
-                    raise AssertionError(f"not whole again: {error!r}") from error
-                await asyncio.sleep(0.1)
+            leaders = {await self._leader_at(host) for host in servers}
+            leader = next((host for host in servers if leaders == {f"{host.lan}:8300"}), None)
+            if leader is None:
+                raise waiting.Missing(f"one leader among {leaders}")
+            for host in servers:
+                if host.software is Software.PROCONSUL:
+                    await self._read(host, "settled")
+            return leader
+
+        return await until(
+            leader_of_all,
+            "the quorum is whole",
+            waiting.WAIT_TIMEOUT_S,
+            0.1,
+            not_yet=(OSError, RefusedError),
+        )
 
     async def term(self, host: Host) -> str:
         """The server's term: an election begins another one."""

@@ -19,7 +19,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from proconsul.dev.mesh import Mesh, upstream
-from tests.e2e.mesh_cases import VERSIONS, Case, becomes, has_endpoints
+from proconsul.dev.waiting import equals, until
+from tests.e2e.mesh_cases import VERSIONS, Case, has_endpoints
 from tests.support.issuer_support import Issuer
 
 APPLICATION, KEYS, SDS, PLAIN, MODERN, OLD, OWN = range(21001, 21008)
@@ -242,7 +243,7 @@ class Site:
         case.are_up(self.web, self.moody, self.vault, *versions)
         for cluster, count in (("api.", 2), ("moody.", 1), ("vault.", 1)):
             has_endpoints(self.web.admin, cluster, count)
-        becomes(lambda: self.status("moody", "/long"), 200)
+        until(lambda: self.status("moody", "/long"), accept=equals(200))
 
     def status(self, service: str, path: str, **headers: str) -> int:
         return self.web.upstreams[service].request("GET", path, None, 10, headers)[0]

@@ -52,7 +52,7 @@ def last_entry(world: World, site: str, end: str, cause: str = "") -> Any:
         assert [entry["End"] for entry in found[-1:]] == [end], entries
         return found[-1]
 
-    return settles(recorded, 120)
+    return settles(recorded, timeout_s=120)
 
 
 def seconds(row: Any) -> float:

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 import pytest
 
 from proconsul.dev import proof
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Software, Worlds, WorldSpec
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.mesh_failures import killed
 from tests.e2e.nearest_deployment import PORTS, Deployment, resolve
 
@@ -58,9 +58,9 @@ def test_calls_and_dns_survive_changes_of_the_ranking(
         for datacenter, distance_s in (("dc1", 0.4), ("dc3", 0.3)):
             deployment.start_api(datacenter)
             deployment.network.add_distance(world.gateways(datacenter), distance_s)
-        becomes(lambda: deployment.resolve("api.service"), "NXDOMAIN")
+        until(lambda: deployment.resolve("api.service"), accept=equals("NXDOMAIN"))
         deployment.mesh.configure("service-failover", "api", Mode="nearest")
-        becomes(deployment.order, ["dc3", "dc1"])
+        until(deployment.order, accept=equals(["dc3", "dc1"]))
         deployment.is_served_by("dc3")
         _survive_failures(deployment)
 
@@ -77,15 +77,15 @@ def _survive_failures(deployment: Deployment) -> None:
         time.sleep(15)
     with repeated("calls, new order", call, "dc3", "dc1"):
         deployment.network.add_distance(world.gateways("dc1"), 0.02)
-        becomes(deployment.order, ["dc1", "dc3"])
+        until(deployment.order, accept=equals(["dc1", "dc3"]))
         deployment.is_served_by("dc1")
     with (
         repeated("DNS, partition", lambda: deployment.resolve("api.service"), "dc1", "dc3"),
         deployment.partitioned("dc1"),
     ):
         deployment.web.reaches("api", "dc3")  # calls on open HTTP connections may be lost
-        becomes(deployment.order, ["dc3"])
-        becomes(lambda: deployment.resolve("api.service"), "dc3")
+        until(deployment.order, accept=equals(["dc3"]))
+        until(lambda: deployment.resolve("api.service"), accept=equals("dc3"))
         time.sleep(3)
     deployment.is_served_by("dc1")
     deployment.start_api("dc2")
@@ -93,7 +93,7 @@ def _survive_failures(deployment: Deployment) -> None:
     others = [world.agent(world.host(label)) for label in ("dc1-s1", "dc3-s1")]
     with killed(*others):
         with repeated("local calls, no other servers", call, "dc2"):
-            becomes(deployment.order, [])
+            until(deployment.order, accept=equals([]))
             time.sleep(3)
         deployment.set_maintenance("dc2", "true")
         deployment.web.reaches("api", "dc1")
@@ -117,5 +117,7 @@ def test_real_consul_refuses_the_entry_as_primary_and_is_a_target_as_secondary(
         first.put("/v1/config", entry)
         first.put("/v1/config", {"Kind": "service-defaults", "Name": "later"})
         second.put("/v1/agent/service/register", {"Name": "api", "Port": 80})
-        becomes(lambda: second.get("/v1/config/service-defaults/later")["Name"], "later")
-        becomes(lambda: resolve(world, "api.service", label="dc1-g1"), "dc2")
+        until(
+            lambda: second.get("/v1/config/service-defaults/later")["Name"], accept=equals("later")
+        )
+        until(lambda: resolve(world, "api.service", label="dc1-g1"), accept=equals("dc2"))

@@ -6,8 +6,9 @@ from functools import partial
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
-from tests.e2e.mesh_cases import Case, becomes
+from tests.e2e.mesh_cases import Case
 from tests.e2e.peered_clusters import Cluster, cluster_spec, peered_clusters
 from tests.e2e.test_cases_of_peers import PeerCase
 
@@ -38,21 +39,21 @@ def test_both_sides_name_each_missing_step_of_a_call(worlds: Worlds) -> None:
             from_peer = partial(why, east, case, "source-peer")
             caller = case.caller(west.upstream(case.s2))
             case.serve_there(case.s2, "somebody-else")
-            becomes(to_peer, "not-exported-by-peer")
-            becomes(from_peer, "not-exported")
-            becomes(partial(causes, west), ["not-exported-by-peer"])
+            until(to_peer, accept=equals("not-exported-by-peer"))
+            until(from_peer, accept=equals("not-exported"))
+            until(partial(causes, west), accept=equals(["not-exported-by-peer"]))
 
             case.export(case.s2)
-            becomes(from_peer, "denied-by-default, handshake works")
+            until(from_peer, accept=equals("denied-by-default, handshake works"))
             east.allow(case.s2, case.s1)
             caller.reaches(case.s2, f"remote-{case.s2}")
-            becomes(from_peer, "works, handshake works")
-            becomes(to_peer, "peer-decides, handshake works")
-            becomes(lambda: causes(east) + causes(west), [])
+            until(from_peer, accept=equals("works, handshake works"))
+            until(to_peer, accept=equals("peer-decides, handshake works"))
+            until(lambda: causes(east) + causes(west), accept=equals([]))
 
             gateway = east.world.gateways()[0]
             east.world.envoy(gateway).kill()
-            becomes(partial(causes, east), ["no-gateway-for-stream", "no-gateway"])
-            becomes(partial(causes, west), ["peer-unreachable"])
+            until(partial(causes, east), accept=equals(["no-gateway-for-stream", "no-gateway"]))
+            until(partial(causes, west), accept=equals(["peer-unreachable"]))
             east.world.start_envoy(gateway)
-            becomes(lambda: causes(east) + causes(west), [])
+            until(lambda: causes(east) + causes(west), accept=equals([]))

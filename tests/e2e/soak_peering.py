@@ -10,9 +10,10 @@ from functools import partial
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Software, Worlds
 from tests.e2e.e2e_support import settles
-from tests.e2e.mesh_cases import assert_served_by, becomes
+from tests.e2e.mesh_cases import assert_served_by
 from tests.e2e.peered_clusters import DATACENTER, Cluster, cluster_spec, peered_clusters
 from tests.e2e.peering_events import (
     Calls,
@@ -121,7 +122,7 @@ def test_proxies_without_agents_call_and_are_called(calls: Calls) -> None:
     assert_served_by(clients[0], "pod-for-east")
     assert_served_by(clients[1], "pod-for-west")
     calls.pair.west.allow("pod", "pod", Action="deny")
-    becomes(lambda: clients[0].request("GET", "/")[0], 403)
+    until(lambda: clients[0].request("GET", "/")[0], accept=equals(403))
 
 
 def test_a_transparent_proxy_calls_the_peer_by_its_virtual_name(calls: Calls) -> None:
@@ -133,8 +134,8 @@ def test_a_transparent_proxy_calls_the_peer_by_its_virtual_name(calls: Calls) ->
     shell = east.service(east.home, "shell", proxy={"Mode": "transparent"})
     redirect_traffic(east, east.home, "shell")
     get = partial(curl, east.world, east.home)
-    becomes(partial(get, "db.virtual.west.peer.consul"), "db-for-east")
+    until(partial(get, "db.virtual.west.peer.consul"), accept=equals("db-for-east"))
     assert get("api.virtual.west.peer.consul") == REFUSED
     west.allow("api", "shell")
-    becomes(partial(get, "api.virtual.west.consul"), "api-for-east")
+    until(partial(get, "api.virtual.west.consul"), accept=equals("api-for-east"))
     assert set(shell.admin.stats("update_rejected").values()) == {0}

@@ -22,8 +22,9 @@ from uuid import uuid4
 import pytest
 
 from proconsul.dev.mesh import Instance, call, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, Worlds
-from tests.e2e.mesh_cases import HTTP, Case, becomes, eventually, one_datacenter
+from tests.e2e.mesh_cases import HTTP, Case, one_datacenter
 from tests.e2e.routing_peers import Server
 from tests.support.issuer_support import Issuer
 
@@ -112,21 +113,21 @@ def calls(worlds: Worlds) -> Iterator[Calls]:
 @pytest.fixture
 def case(calls: Calls) -> Iterator[Case]:
     calls.set_ingress()
-    becomes(lambda: [calls.answering(caller) for caller in calls.ports], [BOTH, BOTH])
+    until(lambda: [calls.answering(caller) for caller in calls.ports], accept=equals([BOTH, BOTH]))
     with Case(calls.case.mesh) as case:
         yield case
 
 
 def test_the_local_request_timeout_aborts_a_call(calls: Calls, case: Case) -> None:
     case.configure("service-defaults", "api", Protocol="http", LocalRequestTimeoutMs=500)
-    becomes(lambda: calls.get(first="hang")[::2], (504, b"upstream request timeout"))
+    until(lambda: calls.get(first="hang")[::2], accept=equals((504, b"upstream request timeout")))
 
 
 def test_the_local_idle_timeout_aborts_a_call(calls: Calls, case: Case) -> None:
     case.callback(case.mesh.configure, "proxy-defaults", "global", **HTTP)
     config = {"protocol": "http", "local_idle_timeout_ms": 500}
     case.mesh.configure("proxy-defaults", "global", Config=config)
-    becomes(lambda: calls.get(first="hang")[2], b"stream timeout")
+    until(lambda: calls.get(first="hang")[2], accept=equals(b"stream timeout"))
 
 
 @pytest.mark.parametrize("caller", ["web", "ingress"])
@@ -153,8 +154,8 @@ def test_calls_beyond_a_limit_are_refused(
         case.configure("service-defaults", "web", UpstreamConfig={"Defaults": {"Limits": limits}})
     else:
         calls.set_ingress(**limits)
-    becomes(outcomes, last)
-    becomes(lambda: calls.answering(caller), BOTH)
+    until(outcomes, accept=equals(last))
+    until(lambda: calls.answering(caller), accept=equals(BOTH))
 
 
 @pytest.mark.parametrize("caller", ["web", "ingress"])
@@ -177,11 +178,11 @@ def test_a_failing_instance_is_ejected_for_a_while(
     admin = calls.admins[caller]
     wanted = f"'consecutive_5xx': {check['MaxFailures']}"
     dump = {"resource": "dynamic_active_clusters"}
-    becomes(lambda: wanted in str(admin.api.get("/config_dump", **dump)), True)
+    until(lambda: wanted in str(admin.api.get("/config_dump", **dump)), accept=equals(True))
     began = time.monotonic()
     if is_ejected:
-        becomes(lambda: calls.answering(caller, v1="500"), {"v2"})
-        becomes(lambda: calls.answering(caller), BOTH)
+        until(lambda: calls.answering(caller, v1="500"), accept=equals({"v2"}))
+        until(lambda: calls.answering(caller), accept=equals(BOTH))
         assert time.monotonic() - began >= 7
     else:
         assert [calls.answering(caller, v1="500") for _ in range(3)] == [BOTH] * 3
@@ -192,16 +193,16 @@ def test_maglev_keeps_each_user_on_an_instance(calls: Calls, case: Case, caller:
     hashed = [{"Field": "header", "FieldValue": "user"}]
     balancer = {"Policy": "maglev", "HashPolicies": hashed}
     case.configure("service-resolver", "api", LoadBalancer=balancer)
-    becomes(lambda: len(calls.answering(caller, user="ann")), 1)
+    until(lambda: len(calls.answering(caller, user="ann")), accept=equals(1))
     assert {calls.get(caller, user=str(user))[1]["instance"] for user in range(30)} == BOTH
 
 
 def test_maglev_keeps_a_tcp_caller_on_an_instance(calls: Calls, case: Case) -> None:
     names = {case.service("db", instance=name).id for name in ("db1", "db2")}
-    becomes(lambda: {calls.web.call("db") for _ in range(20)}, names)
+    until(lambda: {calls.web.call("db") for _ in range(20)}, accept=equals(names))
     balancer = {"Policy": "maglev", "HashPolicies": [{"SourceIP": True}]}
     case.configure("service-resolver", "db", LoadBalancer=balancer)
-    becomes(lambda: len({calls.web.call("db") for _ in range(20)}), 1)
+    until(lambda: len({calls.web.call("db") for _ in range(20)}), accept=equals(1))
 
 
 def test_least_request_avoids_the_busy_instance(calls: Calls, case: Case) -> None:
@@ -212,7 +213,7 @@ def test_least_request_avoids_the_busy_instance(calls: Calls, case: Case) -> Non
 
     balancer = {"Policy": "least_request", "LeastRequestConfig": {"ChoiceCount": 50}}
     case.configure("service-resolver", "api", LoadBalancer=balancer)
-    becomes(avoids, True)
+    until(avoids, accept=equals(True))
 
 
 @pytest.mark.parametrize(("policy", "repeats"), [("random", True), ("round_robin", False)])
@@ -227,7 +228,7 @@ def test_only_round_robin_rotates(calls: Calls, case: Case, policy: str, repeats
         return sum(server == other for server, other in pairwise(names)) > 3
 
     case.configure("service-resolver", "api", LoadBalancer={"Policy": policy})
-    becomes(has_repeats, repeats)
+    until(has_repeats, accept=equals(repeats))
 
 
 @pytest.mark.parametrize(
@@ -247,9 +248,9 @@ def test_only_round_robin_rotates(calls: Calls, case: Case, policy: str, repeats
 def test_only_the_named_failure_is_retried(
     calls: Calls, case: Case, condition: str, failure: str
 ) -> None:
-    becomes(lambda: calls.get(first=failure)[0] != 200, True)
+    until(lambda: calls.get(first=failure)[0] != 200, accept=equals(True))
     case.configure("service-router", "api", Routes=[{"Destination": {"RetryOn": [condition]}}])
-    becomes(lambda: calls.get(first=failure)[0], 200)
+    until(lambda: calls.get(first=failure)[0], accept=equals(200))
     assert calls.get(first="500")[0] == 500
 
 
@@ -270,13 +271,13 @@ def test_keys_come_from_a_file(calls: Calls, case: Case, tmp_path: Path) -> None
     issuer = Issuer()
     _provide(case, Filename=_key_file(issuer, tmp_path))
     case.configure("service-intentions", "api", JWT={"Providers": [{"Name": "login"}]}, Sources=WEB)
-    becomes(statuses, [{200}, {403}])
+    until(statuses, accept=equals([{200}, {403}]))
     unusable = b64encode(b'{"keys": [{"kty": "RSA", "n": "", "e": ""}]}').decode()
     for broken in ({"Filename": "/missing"}, {"JWKS": unusable}):
         _provide(case, **broken)
-        becomes(statuses, [{403}, {403}])
+        until(statuses, accept=equals([{403}, {403}]))
         _provide(case, Filename=_key_file(issuer, tmp_path))
-        becomes(statuses, [{200}, {403}])
+        until(statuses, accept=equals([{200}, {403}]))
 
 
 def test_unloadable_keys_do_not_hold_up_a_gateway(calls: Calls, case: Case, tmp_path: Path) -> None:
@@ -293,21 +294,21 @@ def test_unloadable_keys_do_not_hold_up_a_gateway(calls: Calls, case: Case, tmp_
         case.external(name, name)
     case.gateway("terminating", *names, Port=case.mesh.port())
     calls.web.reaches("db", "db")
-    becomes(lambda: legacy.request("GET", "/", headers=token)[0], 403)
+    until(lambda: legacy.request("GET", "/", headers=token)[0], accept=equals(403))
     case.configure("service-intentions", "db", Sources=[{"Name": "web", "Action": "deny"}])
     calls.web.is_refused("db")
     _provide(case, Filename=_key_file(issuer, tmp_path))
-    eventually(lambda: call(legacy, headers=token))
+    until(lambda: call(legacy, headers=token))
 
 
 def test_reset_retries_a_call_whose_sidecar_dies(calls: Calls, case: Case) -> None:
     destination = {"RetryOn": ["reset"], "ResponseHeaders": {"Set": {"routed": "yes"}}}
     case.configure("service-router", "api", Routes=[{"Destination": destination}])
-    becomes(lambda: calls.get()[1].get("routed"), "yes")
+    until(lambda: calls.get()[1].get("routed"), accept=equals("yes"))
     assert calls.get(first="close")[0] == 503  # the called sidecar answers for its application
     with case.connect(calls.ports["web"]) as connection:
         connection.sendall(b"GET /reset HTTP/1.1\r\nHost: a\r\nfirst: hang\r\n\r\n")
-        becomes(lambda: "/reset" in _arrived, True)
+        until(lambda: "/reset" in _arrived, accept=equals(True))
         (busy,) = (each for each in calls.instances if each.id == _arrived["/reset"])
         busy.envoy.kill()
         case.callback(busy.start)

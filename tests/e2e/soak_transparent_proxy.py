@@ -9,8 +9,8 @@ import pytest
 from proconsul.dev import netns
 from proconsul.dev.api import HttpStatusError
 from proconsul.dev.spec import Host
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, Worlds
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
@@ -104,8 +104,9 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     nowhere = ("--connect-to", "::192.0.2.1:")
     url = f"http://{host.lan}:{port}"
     gets("outside", *nowhere, f"http://outside.test:{port}")
-    becomes(
-        lambda: "s_server" in deployment.curl(*nowhere, f"https://outside.test:{tls_port}"), True
+    until(
+        lambda: "s_server" in deployment.curl(*nowhere, f"https://outside.test:{tls_port}"),
+        accept=equals(True),
     )
     gets("open", f"http://api.virtual.consul:{port}")
     gets("outside", url)
@@ -156,5 +157,5 @@ def test_an_address_that_two_services_claim_is_refused(worlds: Worlds) -> None:
                 mesh.configure("service-defaults", name, Protocol="http", Destination=destination)
             # A single claim also fails calls here, since no gateway runs. It has a cluster, though.
             deployment.gets(REFUSED, f"-HHost: {address}", url)
-            becomes(lambda: "destination." in deployment.curl(clusters), False)
+            until(lambda: "destination." in deployment.curl(clusters), accept=equals(False))
             assert deployment.curl(f"-HHost: {address}", url) == REFUSED

@@ -7,14 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 from proconsul.dev.mesh import Instance, Json, Mesh, call, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
     assert_served_by,
-    becomes,
-    eventually,
     has_endpoints,
     one_datacenter,
 )
@@ -69,7 +68,7 @@ def test_case_cfg_resolver_subset_onlypassing(case: Case) -> None:
 
     case.world.api(case.host()).put("/v1/agent/check/warn/service:v1")
     has_endpoints(s1.admin, f"test.{case.s2}", 1, unhealthy=1)
-    becomes(lambda: {s1.call(case.s2) for _ in range(10)}, {case.s2})
+    until(lambda: {s1.call(case.s2) for _ in range(10)}, accept=equals({case.s2}))
 
     case.mesh.primary.delete(f"/v1/config/service-resolver/{case.s2}")
     has_endpoints(s1.admin, case.s2, 2)
@@ -131,7 +130,7 @@ def _caller_of_versions(case: Case, kind: str, **entry: object) -> Instance:
 def test_case_cfg_splitter_features(case: Case) -> None:
     splits = [{"Weight": 50, "ServiceSubset": version} for version in VERSIONS]
     s1 = _caller_of_versions(case, "service-splitter", Splits=splits)
-    assert eventually(lambda: {s1.call(case.s2) for _ in range(50)}) == {"v1", "v2"}
+    assert until(lambda: {s1.call(case.s2) for _ in range(50)}) == {"v1", "v2"}
 
 
 HEADERS: list[tuple[Json, str, str]] = [

@@ -13,15 +13,9 @@ import pytest
 from proconsul.dev import proof
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Mesh, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
-from tests.e2e.mesh_cases import (
-    CENTRAL,
-    Case,
-    assert_served_by,
-    becomes,
-    connections,
-    has_endpoints,
-)
+from tests.e2e.mesh_cases import CENTRAL, Case, assert_served_by, connections, has_endpoints
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
@@ -117,12 +111,12 @@ def _fails_over(case: Case, mode: str) -> None:
         return s1.call(case.s2) == instance and any(s1.admin.stats(requests).values())
 
     has_endpoints(s1.admin, cluster, 2 if is_shared else 1)
-    becomes(lambda: is_counted("near", cluster), True)
+    until(lambda: is_counted("near", cluster), accept=equals(True))
     near.envoy.kill()
-    becomes(lambda: case.passing(case.s2), [])
+    until(lambda: case.passing(case.s2), accept=equals([]))
     has_endpoints(s1.admin, cluster, 1 if is_shared else 0, 1)
     s1.admin.api.post("/reset_counters", None)
-    becomes(lambda: is_counted("far", far_cluster), True)
+    until(lambda: is_counted("far", far_cluster), accept=equals(True))
 
 
 @pytest.mark.parametrize("federation", ["routed"])

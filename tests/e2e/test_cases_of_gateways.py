@@ -8,13 +8,13 @@ import pytest
 
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Instance, Json, Mesh, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds
 from tests.e2e.mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
     assert_served_by,
-    becomes,
     connections,
     has_endpoints,
     one_datacenter,
@@ -104,9 +104,9 @@ def test_case_ingress_gateway_tls(case: Case) -> None:
         _listener(9999, "http", case.s1, "test.example.com"),
     ]
     _ingress(case, listeners, case.service(case.s1), TLS={"Enabled": True})
-    becomes(lambda: "*.ingress.consul" in case.certified_names(9998), True)
+    until(lambda: "*.ingress.consul" in case.certified_names(9998), accept=equals(True))
     serves_https(f"{case.s1}.ingress.consul", 9998)
-    becomes(lambda: "test.example.com" in case.certified_names(9999), True)
+    until(lambda: "test.example.com" in case.certified_names(9999), accept=equals(True))
     serves_https("test.example.com", 9999)
 
 
@@ -146,7 +146,7 @@ def test_a_terminating_gateway_rewrites_the_host_unless_that_is_disabled(case: C
     for is_disabled, expected in (False, "localhost"), (True, "given"):
         link = {"Name": case.s2, "DisableAutoHostRewrite": is_disabled}
         case.configure("terminating-gateway", case.gateway_name, Services=[link])
-        becomes(host, expected)
+        until(host, accept=equals(expected))
 
 
 def test_case_terminating_gateway_subsets(case: Case) -> None:
@@ -174,8 +174,8 @@ def test_a_service_whose_token_was_deleted_leaves_the_catalog_with_its_sidecar(c
     case.mesh.register(
         host, {"Name": case.s1, "Port": 80, "Connect": {"SidecarService": {}}}, token
     )
-    becomes(registered, 2)
+    until(registered, accept=equals(2))
     accessor = case.world.api(host, token=token).get("/v1/acl/token/self")["AccessorID"]
     case.mesh.primary.delete(f"/v1/acl/token/{accessor}")
     case.world.api(host).put(f"/v1/agent/service/deregister/{case.s1}")
-    becomes(registered, 0)
+    until(registered, accept=equals(0))

@@ -15,9 +15,10 @@ import pytest
 
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Instance, Json, call, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
-from tests.e2e.mesh_cases import Case, assert_served_by, becomes
+from tests.e2e.mesh_cases import Case, assert_served_by
 from tests.e2e.nearest_deployment import resolve
 from tests.e2e.peered_clusters import Cluster, Pair, cluster_spec, peered_clusters
 
@@ -164,7 +165,10 @@ def test_case_cross_peers(either: PeerCase) -> None:
     allowed.reaches(case.s2, f"remote-{case.s2}")
     assert _connections(case.here, case.s2) > 0
     address = "127.0.0.1", denied.upstream_ports[case.s2]
-    becomes(lambda: case.here.world.network.connect(denied.host, address, 5).close(), None)
+    until(
+        lambda: case.here.world.network.connect(denied.host, address, 5).close(),
+        accept=equals(None),
+    )
     # The exporter's own service of that name is not the peer's.
     sources = [{"Name": case.s3, "Action": "allow"}]
     sources += [{"Name": case.s1, "Peer": case.there.peer, "Action": "deny"}]
@@ -175,7 +179,7 @@ def test_case_cross_peers(either: PeerCase) -> None:
     denied.reaches(case.s2, f"remote-{case.s2}")
     case.there.export(case.s2, on=False)
     denied.is_refused(case.s2)
-    becomes(partial(case.here.imported, case.s2), [])
+    until(partial(case.here.imported, case.s2), accept=equals([]))
 
 
 def test_case_cross_peers_http(either: PeerCase) -> None:
@@ -195,7 +199,7 @@ def test_case_cross_peers_http(either: PeerCase) -> None:
     identity = assert_served_by(allowed, f"remote-{case.s2}")["headers"]["x-forwarded-client-cert"]
     assert f"/svc/{case.s1}" in identity
     assert _status(allowed, "/admin") == 403
-    becomes(partial(_status, denied), 403)
+    until(partial(_status, denied), accept=equals(403))
     assert _status(denied, **{"x-forwarded-client-cert": identity}) == 403
 
 
@@ -263,9 +267,9 @@ def test_case_ingress_gateway_peering_failover(case: PeerCase) -> None:
     local = case.serve_here(case.s2, case.local.gateway_name)
     case.fail_over()
     (client,) = case.ingress("tcp", case.s2)
-    becomes(lambda: call(client)["name"], case.s2)
+    until(lambda: call(client)["name"], accept=equals(case.s2))
     local.kill()
-    becomes(lambda: call(client)["name"], f"remote-{case.s2}")
+    until(lambda: call(client)["name"], accept=equals(f"remote-{case.s2}"))
 
 
 def test_only_exported_services_are_found_and_only_under_the_peers_name(either: PeerCase) -> None:
@@ -275,7 +279,7 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
         case.remote.register({"Name": name, "ID": name, "Address": "192.0.2.7", "Port": 80})
     case.export(case.s2)
     look_up = partial(resolve, here.world, kind="A", label=here.home.label)
-    becomes(partial(look_up, f"{case.s2}.service.{here.peer}.peer"), "192.0.2.7")
+    until(partial(look_up, f"{case.s2}.service.{here.peer}.peer"), accept=equals("192.0.2.7"))
     assert look_up(f"{case.s3}.service.{here.peer}.peer") == "NXDOMAIN"
     assert look_up(f"{case.s2}.service") == "NXDOMAIN"
     query = {"Service": {"Service": case.s2, "Failover": {"Targets": [{"Peer": here.peer}]}}}
@@ -306,13 +310,13 @@ def test_a_deletion_ends_open_connections_and_removes_all_imports(
         for connection in held:
             with suppress(ConnectionResetError):
                 assert connection.recv(1) == b""
-    becomes(lambda: pair.east.peering()["State"], "TERMINATED")
+    until(lambda: pair.east.peering()["State"], accept=equals("TERMINATED"))
     for side in (pair.east, pair.west):
-        becomes(partial(side.imported, "beacon"), [])
+        until(partial(side.imported, "beacon"), accept=equals([]))
         if side.home.software is Software.PROCONSUL:  # Consul ignores the peer here
-            becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
+            until(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), accept=equals([]))
     pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
     for side in (pair.east, pair.west):
-        becomes(partial(side.operator.get, "/v1/peerings"), [])
+        until(partial(side.operator.get, "/v1/peerings"), accept=equals([]))
     pair.establish()
     caller.reaches(case.s2, remote)

@@ -12,17 +12,9 @@ from collections.abc import Iterator
 import pytest
 
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.waiting import Missing, equals, until
 from proconsul.testing.worlds import Api, Worlds
-from tests.e2e.mesh_cases import (
-    HTTP,
-    Case,
-    assert_served_by,
-    becomes,
-    eventually,
-    has_endpoints,
-    one_datacenter,
-)
+from tests.e2e.mesh_cases import HTTP, Case, assert_served_by, has_endpoints, one_datacenter
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 SO_RCVBUFFORCE = 33
@@ -74,7 +66,7 @@ def _page_shows(client: Api, path: str, *patterns: str) -> None:
         page = client.request("GET", path)[2].decode()
         return [pattern for pattern in patterns if not re.search(pattern, page, re.M)]
 
-    becomes(missing, [])
+    until(missing, accept=equals([]))
 
 
 def _statsd(case: Case) -> tuple[socket.socket, str]:
@@ -109,7 +101,7 @@ def test_case_badauthz(case: Case) -> None:
         is_empty = "without response" in str(s1.is_refused(case.s2))
         return is_empty and any(s2.admin.stats("fail_verify_san").values())
 
-    becomes(is_denied, True)
+    until(is_denied, accept=equals(True))
     assert s2.admin.stats("local_app.upstream_cx_tx_bytes_total") == {
         "cluster.local_app.upstream_cx_tx_bytes_total": 0
     }
@@ -132,8 +124,8 @@ def test_a_denied_caller_does_not_hear_a_service_that_speaks_first(case: Case, o
         with case.connect(callers[name].upstream_ports[case.s2]) as connection:
             return connection.recv(100)
 
-    becomes(lambda: hears(allowed), b"welcome")
-    assert eventually(lambda: hears(denied)) == b""
+    until(lambda: hears(allowed), accept=equals(b"welcome"))
+    assert until(lambda: hears(denied)) == b""
 
 
 def test_case_http(case: Case) -> None:
@@ -151,7 +143,7 @@ def test_case_http_badauthz(case: Case) -> None:
     """Consul 1.8 closes the connection, so that the caller sees 503. Later versions answer as we do."""
     case.mesh.intention(case.s1, case.s2, "deny")
     s1, _ = _http_pair(case)
-    becomes(lambda: str(s1.is_refused(case.s2)), "HTTP 403: RBAC: access denied")
+    until(lambda: str(s1.is_refused(case.s2)), accept=equals("HTTP 403: RBAC: access denied"))
 
 
 def test_case_grpc(case: Case) -> None:
@@ -302,4 +294,4 @@ def test_case_zipkin(case: Case) -> None:
             span["traceId"] for span in json.loads(spans)
         ]
 
-    becomes(is_reported, True)
+    until(is_reported, accept=equals(True))

@@ -15,11 +15,10 @@ import pytest
 from proconsul.client import calls
 from proconsul.dev import netns
 from proconsul.dev.detour_proof import wait_for_route
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.waiting import Missing, equals, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WanLink, Worlds, WorldSpec, world_spec
 from tests.e2e.detours import ALL, BOTH_WAYS, CALLS, ONE_WAY, WITHOUT_AGENTS_S, Link
 from tests.e2e.e2e_support import cluster_stat, command, measured
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
 from tests.e2e.role_changes import hosts_of
 
@@ -234,10 +233,10 @@ def test_a_gateway_leaves_a_frozen_remote_gateway_without_the_catalog(worlds: Wo
         ours = world.host("dc2-g1")
         theirs = world.host("dc1-g2")
         pattern = r"^cluster\.dc1\.internal.*health_check\.healthy"
-        becomes(lambda: cluster_stat(world, ours, pattern), 2)
+        until(lambda: cluster_stat(world, ours, pattern), accept=equals(2))
         world.agent(ours).kill()
         world.envoy(theirs).signal(signal.SIGSTOP)
-        becomes(lambda: cluster_stat(world, ours, pattern), 1)
+        until(lambda: cluster_stat(world, ours, pattern), accept=equals(1))
         timeouts = link.web.admin.stats("upstream_cx_connect_timeout")
         assert {link.web.call("tcp") for _ in range(8)} == {"tcp"}
         assert link.web.admin.stats("upstream_cx_connect_timeout") == timeouts

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
-from time import monotonic, sleep
 from typing import Any
 
 import pytest
@@ -15,10 +14,10 @@ import pytest
 from proconsul.dev import proof
 from proconsul.dev.mesh import WAIT_TIMEOUT_S, Mesh
 from proconsul.dev.spec import AclSpec, world_spec
-from proconsul.dev.waiting import Missing
+from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import LoopbackNetwork, Worlds
 from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
-from tests.e2e.mesh_cases import CENTRAL, eventually
+from tests.e2e.mesh_cases import CENTRAL
 from tests.support.extension_entries import authz
 from tests.support.pebble import Pebble
 
@@ -46,7 +45,7 @@ def _wait_for_field(edge: EdgeSite, field: str) -> str:
             raise Missing(f"no {field} in {issuance}")
         return issuance[field]
 
-    return eventually(read)
+    return until(read)
 
 
 def _trust(ca: Pebble, *edges: EdgeSite) -> None:
@@ -64,11 +63,14 @@ class Callers:
         self.serials = self._call_all()
 
     def call_until(self, condition: Callable[[], object]) -> None:
-        deadline = monotonic() + LIFETIME_S
-        while not condition():
-            assert monotonic() < deadline
+        def holds() -> bool:
+            if condition():
+                return True
             self.serials = self._call_all()
-            sleep(0.1)
+            return False
+
+        # A failed call must fail the test, so no exception means "not yet".
+        until(holds, "the certificates change", LIFETIME_S, 0.1, accept=bool, not_yet=())
 
     def call_until_renewed(self) -> None:
         old = self.serials

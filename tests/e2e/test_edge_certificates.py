@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
-from tests.e2e.mesh_cases import becomes
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 
@@ -86,7 +86,7 @@ def test_a_listener_without_its_certificate_closes_alone(edge: EdgeSite) -> None
     edge.listen(listener("http", HTTP_PORT), listener("https", HTTPS_PORT, only))
     edge.wait_for(404, "https://only.test/")
     edge.delete("inline-certificate", "only")
-    becomes(lambda: list(edge.admin.stats("total_listeners_draining").values()), [1])
+    until(lambda: list(edge.admin.stats("total_listeners_draining").values()), accept=equals([1]))
     with pytest.raises(ConnectionError):
         edge.request(f"http://only.test:{HTTPS_PORT}/")
     assert edge.request("http://only.test/").status == 404

@@ -9,8 +9,9 @@ import pytest
 
 from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, HTTPS_PORT, listener, running_edge
+from tests.interop.agent_support import until
 from tests.interop.extension_support import Callees
-from tests.interop.test_envoy_sidecars import status_on, wait
+from tests.interop.test_envoy_sidecars import status_on
 from tests.support.extension_entries import authz, lua
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
@@ -40,5 +41,5 @@ def test_a_gateway_runs_a_script_and_asks_authorizers(worlds: Worlds, tmp_path: 
             edge.wait_for(402, f"{site}secret")
             assert edge.wait_for(200, site).echo["headers"]["x-script"] == "1"
             assert edge.request(f"{site}x/../secret").status == 403
-        wait(lambda: status_on(unchecked, "/secret") == 0)
+        until(lambda: status_on(unchecked, "/secret") == 0)
         assert set(edge.admin.stats("update_rejected").values()) == {0}

@@ -22,7 +22,6 @@ from tests.e2e.grpc_ping import SERVICE
 from tests.e2e.mesh_cases import GRPC_PING
 from tests.e2e.routing_peers import sds_server
 from tests.interop.extension_support import Callees
-from tests.interop.test_envoy_sidecars import wait
 from tests.support.edge_routes import bearer, provider, rule, token_of, unless
 from tests.support.extension_entries import authz
 
@@ -146,16 +145,16 @@ def test_limits_refuse_requests_and_both_kinds_of_failures_eject(edge: EdgeSite)
 
     limit()
     edge.wait_for(200, "http://a.test/")
-    wait(lambda: statuses() == {200, 503})
+    until(lambda: statuses() == {200, 503}, timeout_s=90, accept=bool)
     limit(MaxConcurrentRequests=2)
-    wait(lambda: statuses() == {200})
+    until(lambda: statuses() == {200}, timeout_s=90, accept=bool)
     check = {"MaxFailures": 10_000, "MaxEjectionPercent": 100}
     check |= {"Interval": "1s", "BaseEjectionTime": "1s"}
     gateway_failures = {"ConsecutiveGatewayFailure": 2, "EnforcingConsecutiveGatewayFailure": 100}
     limit(PassiveHealthCheck=check | gateway_failures)
-    wait(lambda: ejects(502, "consecutive_gateway_failure"))
+    until(lambda: ejects(502, "consecutive_gateway_failure"), timeout_s=90, accept=bool)
     limit(PassiveHealthCheck=check | {"Consecutive5xx": 2})
-    wait(lambda: ejects(500, "consecutive_5xx"))
+    until(lambda: ejects(500, "consecutive_5xx"), timeout_s=90, accept=bool)
     limit()
     edge.wait_for(200, "http://a.test/")
 
@@ -216,5 +215,5 @@ def test_proxies_agree_on_the_curve_of_the_mesh(
     before = counted(edge, f"ssl.curves.{curve}")
     options = {"ECDHCurves": [curve], "TLSMaxVersion": version}
     edge.configure("mesh", "mesh", TLS={direction: options})
-    wait(uses_curve)
+    until(uses_curve, timeout_s=90, accept=bool)
     edge.delete("mesh", "mesh")

@@ -15,13 +15,14 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 from tests.e2e.calls import wire
 from tests.e2e.calls.clients import HOST, Client, Exchange
 from tests.e2e.calls.config_changes import PREPARATIONS
 from tests.e2e.calls.edge_changes import EDGE_BASELINE, EDGE_CHANGES, PORTS
 from tests.e2e.edge_site import EdgeSite, running_edge
-from tests.e2e.mesh_cases import becomes, has_endpoints
+from tests.e2e.mesh_cases import has_endpoints
 
 pytestmark = [pytest.mark.peer, pytest.mark.extended]
 PROTOCOLS = {"db": "tcp", "api": "http", "canary": "http", "rpc": "grpc"}
@@ -64,8 +65,11 @@ def edge(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[E
         kind, name, provider = PREPARATIONS["service-intentions"][0]
         for key, fields in {(kind, name): provider, **EDGE_BASELINE}.items():
             edge.configure(*key, **fields)
-        becomes(lambda: edge.mesh.primary.get("/v1/health/state/critical"), [])
-        becomes(lambda: len(edge.mesh.primary.get("/v1/health/connect/canary", passing=1)), 1)
+        until(lambda: edge.mesh.primary.get("/v1/health/state/critical"), accept=equals([]))
+        until(
+            lambda: len(edge.mesh.primary.get("/v1/health/connect/canary", passing=1)),
+            accept=equals(1),
+        )
         for name in PORTS:
             has_endpoints(edge.admin, name, 1)
         yield edge

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.waiting import until
 from tests.e2e.bare_machines import SLOW_S, STAND_INS
 from tests.e2e.setup_federation import HEAL_S
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines
@@ -90,16 +91,7 @@ class RealMachines:
         return output if "200 OK" in output else ""
 
     def until(self, condition: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + HEAL_S
-        while True:
-            try:
-                result = condition()
-                assert result, condition
-                return result
-            except AssertionError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(0.5)
+        return until(condition, "", HEAL_S, 0.5, accept=bool, not_yet=(AssertionError,))
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])

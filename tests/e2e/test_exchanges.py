@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 from tests.e2e.exchanges.cases import SHORT, Exchange, covering_array
 from tests.e2e.exchanges.comparison import SERVICES, compare, prepare
 from tests.e2e.exchanges.topology import EDGE, Topology, running_topology
-from tests.e2e.mesh_cases import becomes
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 
@@ -43,7 +43,7 @@ def test_the_comparison_notices_an_explicit_normalisation(topology: Topology) ->
     case = Exchange("gateways", target="dots")
     topology.mesh.configure("mesh", "", HTTP={"Incoming": {"RequestNormalization": {}}})
     try:
-        becomes(lambda: ":path ['/a/d']" in "".join(compare(topology, [case])), True)
+        until(lambda: ":path ['/a/d']" in "".join(compare(topology, [case])), accept=equals(True))
     finally:
         topology.mesh.configure("mesh", "")
-        becomes(lambda: compare(topology, [case]), [])
+        until(lambda: compare(topology, [case]), accept=equals([]))

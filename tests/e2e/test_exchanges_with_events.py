@@ -9,12 +9,12 @@ from collections.abc import Iterator
 import pytest
 
 from proconsul.dev import netns
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 from tests.e2e.exchanges.cases import Exchange
 from tests.e2e.exchanges.comparison import SERVICES, compare, prepare
 from tests.e2e.exchanges.ends import Ends, summary_of
 from tests.e2e.exchanges.topology import EDGE, Topology, running_topology
-from tests.e2e.mesh_cases import becomes
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
 
@@ -38,7 +38,7 @@ def test_a_peer_does_not_call_an_instance_in_maintenance(topology: Topology, pro
     path = f"/v1/agent/service/maintenance/{case.service}"
     agent.put(path, enable="true")
     try:
-        becomes(lambda: "got 0 requests" in "".join(compare(topology, [case])), True)
+        until(lambda: "got 0 requests" in "".join(compare(topology, [case])), accept=equals(True))
     finally:
         agent.put(path, enable="false")
 
@@ -56,7 +56,7 @@ def test_no_upload_is_lost_or_repeated_while_one_of_two_instances_is_dead(
         unnoticed = {"Port": mesh.port(), "Checks": [{"Name": "alias", "AliasService": dead}]}
         mesh.register(home, {**service, "Connect": {"SidecarService": unnoticed}})
     try:
-        becomes(lambda: topology.admins[EDGE].health("http."), {"HEALTHY": 2})
+        until(lambda: topology.admins[EDGE].health("http."), accept=equals({"HEALTHY": 2}))
         cases = [
             Exchange(path, protocol, size=size)
             for path in topology.paths
@@ -66,7 +66,7 @@ def test_no_upload_is_lost_or_repeated_while_one_of_two_instances_is_dead(
         assert not compare(topology, cases * 8, concurrency=2)
     finally:
         topology.world.api(home).put(f"/v1/agent/service/deregister/{dead}")
-        becomes(lambda: topology.admins[EDGE].health("http."), {"HEALTHY": 1})
+        until(lambda: topology.admins[EDGE].health("http."), accept=equals({"HEALTHY": 1}))
 
 
 def test_the_sidecar_closes_an_idle_connection_before_the_application_does(

@@ -23,9 +23,9 @@ import pytest
 
 from proconsul.dev import proof
 from proconsul.dev.spec import GATEWAY_PORT
-from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, equals, until
 from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
-from tests.e2e.mesh_cases import CENTRAL, becomes
+from tests.e2e.mesh_cases import CENTRAL
 from tests.e2e.pairwise_cases import Batch, Case, batches, covering_array
 from tests.e2e.pairwise_deployment import Call, Deployment
 from tests.e2e.pairwise_world import PATH, Federation
@@ -197,9 +197,9 @@ def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Fede
         for is_restarted in (False, True):
             if is_restarted:
                 federation.restart("ingress")
-            becomes(lambda: fetch(21902, "shop.example"), b"wanted")
-            becomes(lambda: fetch(21901, "db.service.consul"), b"wanted")
+            until(lambda: fetch(21902, "shop.example"), accept=equals(b"wanted"))
+            until(lambda: fetch(21901, "db.service.consul"), accept=equals(b"wanted"))
             # OpenSSL matches no wildcard that has a single label behind it.
-            becomes(lambda: fetch(21901, "db.internal", "shop.example"), b"wanted")
+            until(lambda: fetch(21901, "db.internal", "shop.example"), accept=equals(b"wanted"))
         with pytest.raises(ssl.SSLCertVerificationError):
             fetch(21901, "server.dc1.consul")

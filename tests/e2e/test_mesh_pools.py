@@ -11,11 +11,10 @@ import pytest
 
 from proconsul.dev import proof
 from proconsul.dev.mesh import Mesh, upstream
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.waiting import Missing, equals, until
 from proconsul.mesh.envoy.http import CALLER_CONNECTION_S_MAX
 from proconsul.mesh.envoy.pools import POOL_HINT, SPREAD_REQUESTS
 from proconsul.testing.worlds import Worlds, world_spec
-from tests.e2e.mesh_cases import becomes
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(360)]
 
@@ -67,7 +66,7 @@ def test_infrequent_calls_share_a_connection_until_the_called_proxy_changes(site
     assert sites.handshakes() == before
 
     sites.mesh.configure("mesh", "mesh", TLS={"Incoming": {"TLSMinVersion": "TLSv1_3"}})
-    becomes(lambda: "tls_minimum" in str(sites.api.admin.listener("public")), True)
+    until(lambda: "tls_minimum" in str(sites.api.admin.listener("public")), accept=equals(True))
     sites.call(6, 1)
     assert sites.handshakes() == before + 1
 

@@ -15,10 +15,10 @@ from proconsul.client import calls
 from proconsul.dev import proof
 from proconsul.dev.api import Api
 from proconsul.dev.mesh import Mesh, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.mesh.envoy.clusters import POOLED_S_MAX
 from proconsul.mesh.envoy.names import UNREACHED_HEADER
 from proconsul.testing.worlds import Worlds, world_spec
-from tests.e2e.mesh_cases import becomes
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(360)]
 POOLED = "cluster.local_app.upstream_cx_active"
@@ -56,15 +56,18 @@ def running(worlds: Worlds) -> Iterator[Site]:
         site = Site(Mesh(world))
         for mode in ("remote", "local"):
             site.configure("http", mode, Redirect={"Datacenter": "dc2"})
-            becomes(site.answering, {"spare"})
+            until(site.answering, accept=equals({"spare"}))
         yield site
 
 
 @pytest.fixture
 def site(running: Site) -> Site:
     running.configure("http", "local", **TO_DC2, RequestTimeout="4s")
-    becomes(lambda: "'timeout': '4s'" in str(running.web.admin.api.get("/config_dump")), True)
-    becomes(running.answering, {"a", "b"})
+    until(
+        lambda: "'timeout': '4s'" in str(running.web.admin.api.get("/config_dump")),
+        accept=equals(True),
+    )
+    until(running.answering, accept=equals({"a", "b"}))
     return running
 
 
@@ -81,7 +84,10 @@ def test_an_application_cannot_have_a_request_repeated(site: Site) -> None:
 
 def test_a_slow_request_neither_times_out_nor_is_repeated(site: Site) -> None:
     site.configure("http", "local")
-    becomes(lambda: "'timeout': '4s'" in str(site.web.admin.api.get("/config_dump")), False)
+    until(
+        lambda: "'timeout': '4s'" in str(site.web.admin.api.get("/config_dump")),
+        accept=equals(False),
+    )
     address = ("127.0.0.1", site.web.upstream_ports["api"])
     client = Api(lambda limit: site.mesh.world.network.connect(site.web.host, address, limit), 40)
 
@@ -116,7 +122,7 @@ def test_no_call_is_lost_to_dead_applications(site: Site) -> None:
         for instance, remaining in zip(site.home, ("b", "spare"), strict=True):
             stack.callback(instance.application.start)
             instance.application.kill()
-            becomes(partial(instance.admin.stats, POOLED), {POOLED: 0})
+            until(partial(instance.admin.stats, POOLED), accept=equals({POOLED: 0}))
             assert site.answering() == {remaining}
 
 
@@ -124,7 +130,10 @@ def test_a_frozen_sidecar_becomes_critical(site: Site) -> None:
     with ExitStack() as stack:
         stack.callback(site.home[0].envoy.signal, signal.SIGCONT)
         site.home[0].envoy.signal(signal.SIGSTOP)
-        becomes(lambda: "it hangs" in str(site.mesh.primary.get("/v1/health/state/critical")), True)
+        until(
+            lambda: "it hangs" in str(site.mesh.primary.get("/v1/health/state/critical")),
+            accept=equals(True),
+        )
 
 
 @pytest.mark.parametrize("protocol", ["http", "tcp"])

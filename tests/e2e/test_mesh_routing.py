@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from proconsul.dev.mesh import call
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, Worlds
-from tests.e2e.mesh_cases import Case, becomes, eventually, one_datacenter
+from tests.e2e.mesh_cases import Case, one_datacenter
 from tests.e2e.routing_site import HOST, MODERN, OLD, OWN, PLAIN, Site
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
@@ -29,7 +30,7 @@ def site(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[S
 def test_headers_are_changed(site: Site, path: str) -> None:
     client = site.case.client(PLAIN) if path == "/ingress" else site.web.upstreams["api"]
     sent = {"Host": HOST, "x-set": "1", "x-remove": "1"}
-    got = eventually(lambda: call(client, path, headers=sent))["headers"]
+    got = until(lambda: call(client, path, headers=sent))["headers"]
     assert (got["x-add"], got["x-set"], got.get("x-remove")) == ("2", "127.0.0.1 5%", None)
     assert client.request("GET", path, headers=sent)[1]["x-response"] == "yes"
 
@@ -52,7 +53,7 @@ def test_retries_and_timeouts(site: Site, path: str, statuses: set[int]) -> None
 
 
 def test_only_the_route_limits_a_quiet_websocket(site: Site) -> None:
-    with site.websocket("/long") as long, eventually(lambda: site.websocket("/short")) as short:
+    with site.websocket("/long") as long, until(lambda: site.websocket("/short")) as short:
         assert short.recv(1) == b""
         long.sendall(b"hello\n")
         assert long.recv(6) == b"hello\n"
@@ -61,7 +62,7 @@ def test_only_the_route_limits_a_quiet_websocket(site: Site) -> None:
 
 
 def test_calls_fail_over_to_the_first_healthy_target(site: Site) -> None:
-    becomes(lambda: {site.web.call("gone") for _ in range(6)}, {"v2"})
+    until(lambda: {site.web.call("gone") for _ in range(6)}, accept=equals({"v2"}))
 
 
 @pytest.mark.parametrize(
@@ -75,8 +76,8 @@ def test_each_user_sticks_to_an_instance(site: Site, path: str, header: str) -> 
             for user in range(25)
         ]
 
-    becomes(lambda: set(instances()), {"v1", "v2"})
-    becomes(lambda: instances() == instances(), True)
+    until(lambda: set(instances()), accept=equals({"v1", "v2"}))
+    until(lambda: instances() == instances(), accept=equals(True))
 
 
 def test_balancers_have_their_settings(site: Site) -> None:
@@ -97,11 +98,11 @@ def _over_tls(site: Site, context: ssl.SSLContext, port: int, name: str, host: s
 
 def test_ingress_listeners_have_their_own_versions_and_ciphers(site: Site) -> None:
     context = site.case.tls_context()
-    becomes(
+    until(
         lambda: _over_tls(site, context, OLD, HOST),
-        (b"200", "TLSv1.2", "ECDHE-ECDSA-AES256-GCM-SHA384"),
+        accept=equals((b"200", "TLSv1.2", "ECDHE-ECDSA-AES256-GCM-SHA384")),
     )
-    becomes(lambda: _over_tls(site, context, MODERN, HOST)[:2], (b"200", "TLSv1.3"))
+    until(lambda: _over_tls(site, context, MODERN, HOST)[:2], accept=equals((b"200", "TLSv1.3")))
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
         _over_tls(site, context, MODERN, HOST)
@@ -109,13 +110,15 @@ def test_ingress_listeners_have_their_own_versions_and_ciphers(site: Site) -> No
 
 def test_listeners_and_services_get_certificates_by_sds(site: Site) -> None:
     context = ssl.create_default_context(cafile=site.certificate)
-    becomes(lambda: _over_tls(site, context, OWN, "localhost")[0], b"200")
-    becomes(lambda: _over_tls(site, context, PLAIN, "localhost", "localhost")[0], b"200")
+    until(lambda: _over_tls(site, context, OWN, "localhost")[0], accept=equals(b"200"))
+    until(
+        lambda: _over_tls(site, context, PLAIN, "localhost", "localhost")[0], accept=equals(b"200")
+    )
     assert site.case.client(PLAIN).request("GET", "/", headers={"Host": "localhost"})[0] == 404
 
 
 def test_limits_of_a_service_override_the_defaults(site: Site) -> None:
-    cluster = eventually(lambda: site.gateway.cluster("moody."))
+    cluster = until(lambda: site.gateway.cluster("moody."))
     limits = cluster["circuit_breakers"]["thresholds"][0]
     check = cluster["outlier_detection"]
     assert [limits[f"max_{key}"] for key in ("connections", "pending_requests", "requests")] == [
@@ -184,10 +187,14 @@ def test_new_keys_replace_the_old_ones(site: Site) -> None:
     issuer.rotate()
     site.publish_local_keys()
     tokens = [f"Bearer {token}" for token in (old, issuer.sign())]
-    becomes(
-        lambda: [site.status("vault", "/", authorization=token) for token in tokens], [403, 200]
+    until(
+        lambda: [site.status("vault", "/", authorization=token) for token in tokens],
+        accept=equals([403, 200]),
     )
-    becomes(lambda: set(site.vault.admin.stats("total_filter_chains_draining").values()), {0})
+    until(
+        lambda: set(site.vault.admin.stats("total_filter_chains_draining").values()),
+        accept=equals({0}),
+    )
 
 
 def test_gateways_balance_and_a_terminating_one_verifies_tokens(site: Site) -> None:
@@ -200,9 +207,12 @@ def test_gateways_balance_and_a_terminating_one_verifies_tokens(site: Site) -> N
         case.external("legacy", "legacy")
         terminating = case.gateway("terminating", "legacy", Port=site.mesh.port())
         mesh = case.gateway("mesh", Port=site.mesh.port())
-        becomes(lambda: site.status("legacy", f"/?token={site.issuers['remote'].sign()}"), 200)
+        until(
+            lambda: site.status("legacy", f"/?token={site.issuers['remote'].sign()}"),
+            accept=equals(200),
+        )
         assert site.status("legacy", "/") == 403
-        becomes(
+        until(
             lambda: {admin.cluster("legacy.").get("lb_policy") for admin in (terminating, mesh)},
-            {"RANDOM"},
+            accept=equals({"RANDOM"}),
         )

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360), pytest.mark.extended]
@@ -25,21 +25,24 @@ def test_one_name_leads_to_the_nearest_healthy_datacenter(worlds: Worlds) -> Non
         _local_instances_are_preferred(deployment)
         with deployment.partitioned("dc3"):
             deployment.is_served_by("dc1")
-            becomes(deployment.order, ["dc1"])
+            until(deployment.order, accept=equals(["dc1"]))
         deployment.is_served_by("dc3")
         deployment.mesh.primary.put("/v1/operator/federation/remove/dc3")
-        becomes(lambda: "default.dc3" in str(deployment.api.get("/v1/discovery-chain/api")), False)
+        until(
+            lambda: "default.dc3" in str(deployment.api.get("/v1/discovery-chain/api")),
+            accept=equals(False),
+        )
         deployment.is_served_by("dc1")
         _intentions_and_opting_out_hold(deployment)
 
 
 def _a_service_without_local_instances_is_found(deployment: Deployment) -> None:
     far = deployment.start_api("dc1")
-    becomes(lambda: deployment.resolve("api.service.dc1"), "dc1")
+    until(lambda: deployment.resolve("api.service.dc1"), accept=equals("dc1"))
     assert deployment.resolve("api.service") == "NXDOMAIN"
     deployment.mesh.configure("service-failover", "*", Mode="nearest")
     deployment.is_served_by("dc1")
-    becomes(lambda: deployment.resolve("api.service", "A"), far.host.lan)
+    until(lambda: deployment.resolve("api.service", "A"), accept=equals(far.host.lan))
     assert deployment.resolve("api.service.dc2") == "NXDOMAIN"
 
 
@@ -47,12 +50,12 @@ def _a_nearer_datacenter_joins(deployment: Deployment) -> None:
     deployment.network.add_distance(deployment.world.gateways("dc1"), 0.1)
     deployment.world.add_datacenter("dc3")
     deployment.start_api("dc3")
-    becomes(deployment.order, ["dc3", "dc1"])
+    until(deployment.order, accept=equals(["dc3", "dc1"]))
     deployment.is_served_by("dc3")
-    becomes(lambda: deployment.resolve("_api._tcp.service"), "dc3")
-    becomes(lambda: deployment.resolve("in.dc1.api.service"), "dc1")
-    becomes(lambda: deployment.resolve("dc1.api.service"), "NOERROR")
-    becomes(lambda: deployment.resolve("missing.service"), "NXDOMAIN")
+    until(lambda: deployment.resolve("_api._tcp.service"), accept=equals("dc3"))
+    until(lambda: deployment.resolve("in.dc1.api.service"), accept=equals("dc1"))
+    until(lambda: deployment.resolve("dc1.api.service"), accept=equals("NOERROR"))
+    until(lambda: deployment.resolve("missing.service"), accept=equals("NXDOMAIN"))
 
 
 def _the_reports_agree(deployment: Deployment) -> None:
@@ -66,8 +69,11 @@ def _the_reports_agree(deployment: Deployment) -> None:
         routes = [row for row in routes if row["After"]]
         return {(row["Via"], *row["Callers"], row["After"]["Datacenter"]) for row in routes}
 
-    becomes(paths, [("absent", "fails"), ("used", "works"), ("standby", "works")])
-    becomes(without_dc3, {("chain", "web", "dc1"), ("chain", "edge", "dc1"), ("dns", "dc1")})
+    until(paths, accept=equals([("absent", "fails"), ("used", "works"), ("standby", "works")]))
+    until(
+        without_dc3,
+        accept=equals({("chain", "web", "dc1"), ("chain", "edge", "dc1"), ("dns", "dc1")}),
+    )
 
 
 def _local_instances_are_preferred(deployment: Deployment) -> None:
@@ -81,5 +87,5 @@ def _intentions_and_opting_out_hold(deployment: Deployment) -> None:
     deployment.mesh.primary.delete(deployment.intention)
     deployment.web.is_refused("api")
     deployment.mesh.configure("service-failover", "api", Mode="none")
-    becomes(deployment.order, [])
-    becomes(lambda: deployment.resolve("api.service"), "NXDOMAIN")
+    until(deployment.order, accept=equals([]))
+    until(lambda: deployment.resolve("api.service"), accept=equals("NXDOMAIN"))

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import command, settles
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.role_changes import CallingMesh, promote
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
@@ -49,7 +49,7 @@ def test_snapshots_from_before_a_promotion_cost_no_call(worlds: Worlds, tmp_path
         snapshot("save", "dc1")
         snapshot("save", "dc2")
         promote(world, "dc2")
-        becomes(lambda: mesh.active_root("dc1") != old_root, True)
+        until(lambda: mesh.active_root("dc1") != old_root, accept=equals(True))
         mesh.leaves_follow("dc2", "dc1", "dc2")
         root = mesh.active_root("dc2")
 

@@ -9,7 +9,7 @@ import json
 import socket
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from proconsul.dev import application
-from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.mesh import Instance, Mesh, call, upstream
+from proconsul.dev.waiting import until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
@@ -98,14 +98,6 @@ class Services(NamedTuple):
         self.mesh.configure("proxy-defaults", "global", Config=CONFIG, AccessLogs=logs)
 
 
-def eventually(condition: Callable[[], object]) -> None:
-    def check() -> None:
-        if not condition():
-            raise Missing("it is false")
-
-    until(check, "the condition holds", WAIT_TIMEOUT_S)
-
-
 @pytest.fixture(scope="module")
 def services(worlds: Worlds) -> Iterator[Services]:
     located = {"locality": {"region": "eu", "zone": "a"}}
@@ -160,12 +152,17 @@ def services(worlds: Worlds) -> Iterator[Services]:
 )
 def test_envoy_has_the_setting(services: Services, proxy: str, name: str, setting: str) -> None:
     admin = getattr(services, proxy).admin
-    eventually(lambda: setting in json.dumps(admin.api.get("/config_dump", name_regex=name)))
-    eventually(lambda: "error_state" not in str(admin.api.get("/config_dump", name_regex=name)))
+    until(
+        lambda: setting in json.dumps(admin.api.get("/config_dump", name_regex=name)), accept=bool
+    )
+    until(
+        lambda: "error_state" not in str(admin.api.get("/config_dump", name_regex=name)),
+        accept=bool,
+    )
 
 
 def test_a_call_passes_through_unix_sockets(services: Services) -> None:
-    eventually(services.reaches_db)
+    until(services.reaches_db, accept=bool)
     assert (services.folder / "to-db").stat().st_mode & 0o777 == 0o640
 
 
@@ -175,12 +172,12 @@ def test_the_catalog_has_the_locality_of_agents(services: Services) -> None:
 
 
 def test_headers_may_exceed_envoys_60_kib(services: Services) -> None:
-    eventually(lambda: services.call_api(one="x" * 40_000, two="x" * 40_000))
+    until(lambda: services.call_api(one="x" * 40_000, two="x" * 40_000), accept=bool)
 
 
 def test_connections_beyond_the_limit_are_closed(services: Services) -> None:
     services.mesh.configure("service-defaults", "db", MaxInboundConnections=1)
-    eventually(lambda: "connection_limit" in str(services.db.admin.listener("public")))
+    until(lambda: "connection_limit" in str(services.db.admin.listener("public")), accept=bool)
     with ExitStack() as stack:
 
         def hold() -> int:
@@ -189,15 +186,15 @@ def test_connections_beyond_the_limit_are_closed(services: Services) -> None:
             held.request("GET", "/")
             return held.getresponse().status
 
-        eventually(lambda: hold() and not services.reaches_db())
+        until(lambda: hold() and not services.reaches_db(), accept=bool)
         assert any(services.db.admin.stats("limited_connections").values())
-    eventually(services.reaches_db)
+    until(services.reaches_db, accept=bool)
     services.mesh.configure("service-defaults", "db")
 
 
 def test_the_mesh_entry_decides_what_the_application_sees(services: Services) -> None:
     services.mesh.configure("mesh", "mesh")
-    eventually(lambda: "/svc/web" in services.call_api()["headers"].get(XFCC, ""))
+    until(lambda: "/svc/web" in services.call_api()["headers"].get(XFCC, ""), accept=bool)
     assert "SANITIZE_SET" in str(services.api.admin.api.get("/config_dump"))
     wanted = {
         "InsecureDisablePathNormalization": True,
@@ -207,9 +204,11 @@ def test_the_mesh_entry_decides_what_the_application_sees(services: Services) ->
     }
     http = {"SanitizeXForwardedClientCert": True, "Incoming": {"RequestNormalization": wanted}}
     services.mesh.configure("mesh", "mesh", HTTP=http, ValidateClusters=True)
-    eventually(lambda: services.call_api("/a//b%2Fc/./d")["path"] == "/a/b/c/./d")
-    eventually(lambda: not {XFCC, "a_b"} & services.call_api(a_b="1")["headers"].keys())
-    eventually(lambda: "validate_clusters" in str(services.web.admin.api.get("/config_dump")))
+    until(lambda: services.call_api("/a//b%2Fc/./d")["path"] == "/a/b/c/./d", accept=bool)
+    until(lambda: not {XFCC, "a_b"} & services.call_api(a_b="1")["headers"].keys(), accept=bool)
+    until(
+        lambda: "validate_clusters" in str(services.web.admin.api.get("/config_dump")), accept=bool
+    )
 
 
 @pytest.mark.parametrize(
@@ -228,7 +227,10 @@ def test_the_mesh_entry_restricts_tls(
         "CipherSuites": [f"TLS_ECDHE_ECDSA_WITH_{suite}"],
     }
     services.mesh.configure("mesh", "mesh", TLS={direction: options})
-    eventually(lambda: services.reaches_db() and services.db.admin.stats(f"ECDHE-ECDSA-{used}"))
+    until(
+        lambda: services.reaches_db() and services.db.admin.stats(f"ECDHE-ECDSA-{used}"),
+        accept=bool,
+    )
     services.mesh.primary.delete("/v1/config/mesh/mesh")
 
 
@@ -253,25 +255,27 @@ def test_calls_are_logged(services: Services, settings: dict[str, str], line: st
         services.web.admin.api.post("/reopen_logs", None)  # else Envoy flushes every 10 s
         return line in log.read_text()
 
-    eventually(is_logged)
+    until(is_logged, accept=bool)
 
 
 def test_a_log_that_envoy_refuses_does_not_hold_up_intentions(services: Services) -> None:
     services.log(Type="file", Path="/missing/access.log")
-    eventually(lambda: any(services.db.admin.stats("lds.update_rejected").values()))
-    eventually(
-        lambda: "access_log" not in str(services.db.admin.listener("public")["filter_chains"][0])
+    until(lambda: any(services.db.admin.stats("lds.update_rejected").values()), accept=bool)
+    until(
+        lambda: "access_log" not in str(services.db.admin.listener("public")["filter_chains"][0]),
+        accept=bool,
     )
-    eventually(services.reaches_db)
+    until(services.reaches_db, accept=bool)
     services.allow("db", "other")
-    eventually(lambda: "other" in str(services.db.admin.listener("public")))
-    eventually(lambda: not services.reaches_db())
+    until(lambda: "other" in str(services.db.admin.listener("public")), accept=bool)
+    until(lambda: not services.reaches_db(), accept=bool)
     services.allow("db", "web")
     services.log()
-    eventually(services.reaches_db)
+    until(services.reaches_db, accept=bool)
     for proxy in (services.web, services.api, services.db):
-        eventually(
-            lambda admin=proxy.admin: "error_state" not in str(admin.api.get("/config_dump"))
+        until(
+            lambda admin=proxy.admin: "error_state" not in str(admin.api.get("/config_dump")),
+            accept=bool,
         )
 
 
@@ -290,8 +294,8 @@ def test_gateways_have_the_settings_too(services: Services, kind: str) -> None:
     token = mesh.token(kind, "outside")
     mesh.register(host, {"Kind": kind, "Name": kind, "Port": port}, token)
     envoy, admin = mesh.envoy(host, kind, f"-proxy-id={kind}", token=token)
-    eventually(lambda: "access_log" in str(admin.listener("")["filter_chains"]))
-    eventually(lambda: ("access_log" in admin.listener("")) == (kind != "ingress-gateway"))
+    until(lambda: "access_log" in str(admin.listener("")["filter_chains"]), accept=bool)
+    until(lambda: ("access_log" in admin.listener("")) == (kind != "ingress-gateway"), accept=bool)
     dump = json.dumps(admin.api.get("/config_dump"))
     assert '"int_value": "75"' in dump
     assert ('"tls_minimum_protocol_version": "TLSv1_3"' in dump) == (kind != "mesh-gateway")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, Worlds
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
@@ -27,9 +27,9 @@ def test_curl_calls_a_service_by_name_and_fails_over_to_another_datacenter(world
         mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})
         intention = mesh.intention("web", "api", "allow")
         deployment.gets("near", url)
-        becomes(verdicts, ["works", "works"])
+        until(verdicts, accept=equals(["works", "works"]))
         mesh.remove(near)
         deployment.gets("far", url)
         mesh.primary.delete(intention)
         deployment.gets(REFUSED, url)
-        becomes(lambda: "works" in verdicts(), False)
+        until(lambda: "works" in verdicts(), accept=equals(False))

@@ -12,8 +12,8 @@ import sys
 from proconsul.dev import application, netns
 from proconsul.dev.mesh import Mesh
 from proconsul.dev.spec import Host
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, NetnsNetwork, World, WorldSpec
-from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS
 
 REFUSED = "refused"
@@ -68,4 +68,4 @@ class Deployment:
         return curl(self.world, host or self.home, *arguments)
 
     def gets(self, wanted: str, *arguments: str, host: Host | None = None) -> None:
-        becomes(lambda: self.curl(*arguments, host=host), wanted)
+        until(lambda: self.curl(*arguments, host=host), accept=equals(wanted))

@@ -14,7 +14,7 @@ from itertools import product
 from pathlib import Path
 
 from proconsul.dev import netns
-from proconsul.dev.waiting import WAIT_TIMEOUT_S
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, WaitTimeoutError, until
 
 ALL_OPEN = "*filter\nCOMMIT\n"
 
@@ -138,10 +138,16 @@ def some_machines(
 def until_seen(
     machine: Machine, command: str, wanted: str, within_s: float = WAIT_TIMEOUT_S
 ) -> str:
-    deadline = time.monotonic() + within_s
-    while True:
-        output, _ = machine.tries(command)
-        if re.search(wanted, output, re.DOTALL):
-            return output
-        assert time.monotonic() < deadline, f"no {wanted!r} in:\n{output}\n{machine.logs()}"
-        time.sleep(0.2)
+    """Repeats a command until its output matches `wanted`, and returns that output."""
+
+    def output() -> str:
+        printed, _ = machine.tries(command)
+        if not re.search(wanted, printed, re.DOTALL):
+            raise Missing(f"{wanted!r} in:\n{printed}")
+        return printed
+
+    try:
+        return until(output, f"machine {machine.number}: {command}", within_s, 0.2, not_yet=())
+    except WaitTimeoutError as error:
+        error.add_note(machine.logs())
+        raise

@@ -13,15 +13,16 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.parse
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 
+from proconsul.dev import waiting
 from proconsul.dev.ports import free_port
 from tests.support import peers
 from tests.support.trees import alike_in_1_8
@@ -52,6 +53,14 @@ DYING = {"gossip_lan": {"probe_interval": "500ms", "probe_timeout": "400ms", "su
 """How soon members that die are found dead: after 3.5 s, not 5; for tests that wait for that."""
 WAIT_TIMEOUT_S = 90.0
 """An agent starts within 3 s on an idle machine, and within half a minute on a very busy one."""
+NOT_YET = (
+    AssertionError, OSError, http.client.HTTPException, ValueError, LookupError, TypeError,
+    waiting.WaitTimeoutError,
+)  # fmt: skip
+until: Callable[..., Any] = partial(
+    waiting.until, timeout_s=WAIT_TIMEOUT_S, accept=bool, not_yet=NOT_YET
+)
+"""Returns the first true result. Failed assertions and incomplete responses mean not yet."""
 
 
 def current() -> tuple[str, ...]:
@@ -74,30 +83,6 @@ def free_address() -> str:
             except OSError:
                 continue
             return address
-
-
-def until(check: Callable[[], T], seconds: float = WAIT_TIMEOUT_S, step: float = 0.05) -> T:
-    """Returns the first true result of `check`. Failed assertions and incomplete responses mean not yet."""
-    deadline = time.monotonic() + seconds
-    while True:
-        failure: Exception | None = None
-        found: T | None = None
-        try:
-            found = check()
-        except (
-            AssertionError,
-            OSError,
-            http.client.HTTPException,
-            ValueError,
-            LookupError,
-            TypeError,
-        ) as error:
-            failure = error
-        if found:
-            return found
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {seconds} s: {failure or found!r}") from failure
-        time.sleep(step)
 
 
 def read_body(response: http.client.HTTPResponse, target: str) -> bytes:
@@ -274,7 +259,9 @@ class Agents:
 
 def ready(agent: AgentProcess, seconds: float = WAIT_TIMEOUT_S) -> AgentProcess:
     """Wait until the agent answers reads through a leader, and its own node is in the catalog."""
-    until(lambda: agent.get(f"/v1/catalog/node/{urllib.parse.quote(agent.name)}"), seconds)
+    until(
+        lambda: agent.get(f"/v1/catalog/node/{urllib.parse.quote(agent.name)}"), timeout_s=seconds
+    )
     return agent
 
 

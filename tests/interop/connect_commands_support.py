@@ -72,7 +72,7 @@ class Machine(contextlib.ExitStack):
             assert echoes(connection)
             return connection
 
-        return until(attempt, step=0.1)
+        return until(attempt, interval_s=0.1)
 
 
 def echo(connection: socket.socket, *_: Any) -> None:

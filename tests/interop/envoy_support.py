@@ -10,8 +10,9 @@ import os
 import signal
 import ssl
 import subprocess
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,7 @@ from proconsul.mesh.envoy_process.bootstrap import (
 from proconsul.mesh.envoy_process.link_statistics import statistics_matcher
 from proconsul.util.errors import ProconsulError
 from tests.support.control_plane import ControlPlane
+from tests.support.waiting import eventually, until
 
 FROM_LOOPBACK = Sources(frozenset({"127.0.0.0/8"}), frozenset({"127.0.0.0/8"}))
 
@@ -103,9 +105,12 @@ class EnvoyProcess:
 
     async def shows(self, path: str, text: str, *, is_present: bool = True) -> None:
         """Waits until a page of the admin interface has the text, or no longer has it."""
-        async with asyncio.timeout(60):
-            while (text in await self.admin_get(path)) is not is_present:  # noqa: ASYNC110 - no event
-                await asyncio.sleep(0.02)
+        await eventually(
+            partial(self.admin_get, path),
+            f"{path} {'has' if is_present else 'lacks'} {text!r}",
+            interval_s=0.02,
+            accept=lambda page: (text in page) is is_present,
+        )
 
     async def ready(self) -> None:
         """Waits until Envoy serves its first configuration."""
@@ -117,12 +122,13 @@ class EnvoyProcess:
         return f"Envoy {self.log.stem} has the exit status {self.process.poll()}:\n{log}"
 
     async def _connect_to_admin(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        async with asyncio.timeout(60):
-            while self.process.poll() is None:
-                with contextlib.suppress(ConnectionRefusedError):
-                    return await asyncio.open_connection(*self.admin)
-                await asyncio.sleep(0.02)
-        raise AssertionError(self.describe())
+        async def admin_connection() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+            assert self.process.poll() is None, self.describe()
+            return await asyncio.open_connection(*self.admin)
+
+        return await eventually(
+            admin_connection, interval_s=0.02, not_yet=(ConnectionRefusedError,)
+        )
 
 
 @contextlib.asynccontextmanager
@@ -169,13 +175,6 @@ async def running_envoy(
         process.kill()
         process.wait()
     assert process.returncode in {0, -signal.SIGKILL}, envoy.describe()
-
-
-async def eventually(check: Callable[[], bool], what: str, timeout_s: float = 60.0) -> None:
-    deadline = asyncio.get_running_loop().time() + timeout_s
-    while not check():
-        assert asyncio.get_running_loop().time() < deadline, f"not within {timeout_s} s: {what}"
-        await asyncio.sleep(0.01)
 
 
 @dataclass
@@ -267,10 +266,7 @@ async def connect(
 async def connect_when_ready(
     gateway: tuple[str, int], context: ssl.SSLContext, name: str, timeout_s: float = 60.0
 ) -> Client:
-    deadline = asyncio.get_running_loop().time() + timeout_s
-    while True:
-        try:
-            return await connect(gateway, context, name)
-        except (OSError, ssl.SSLError, EOFError):
-            assert asyncio.get_running_loop().time() < deadline, f"{name} not reachable"
-            await asyncio.sleep(0.02)
+    attempt = partial(connect, gateway, context, name)
+    return await until(
+        attempt, f"{name} is reachable", timeout_s, 0.02, not_yet=(OSError, EOFError)
+    )

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +18,7 @@ from proconsul.gossip.core.serf import MemberStatus, QueryEvent, SerfConfig
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from tests.support import peers
-
-DEADLINE_S = 60.0
+from tests.support.waiting import eventually
 
 
 def consul_binary() -> str:
@@ -29,20 +28,6 @@ def consul_binary() -> str:
     if not Path(path).exists():
         pytest.skip(f"no real Consul at {path}: set PROCONSUL_CONSUL_BIN")
     return path
-
-
-async def eventually(condition: Callable[[], Any], what: str, within_s: float = DEADLINE_S) -> None:
-    """Poll until `condition()` (or its awaited result) is true."""
-    loop = asyncio.get_running_loop()
-    end = loop.time() + within_s
-    while True:
-        result = condition()
-        if asyncio.iscoroutine(result):
-            result = await result
-        if result:
-            return
-        assert loop.time() < end, f"not within {within_s} s: {what}"
-        await asyncio.sleep(0.05)
 
 
 async def run(*command: str) -> str:

@@ -27,6 +27,7 @@ from schemathesis import Case, GenerationMode
 from schemathesis.core.failures import FailureGroup
 from schemathesis.specs.openapi import checks
 
+from proconsul.dev.waiting import WaitTimeoutError
 from proconsul.interfaces.http.operation import ApiOperation
 from tests.interop.acl_support import MASTER
 from tests.interop.agent_support import OURS, Agents
@@ -72,7 +73,8 @@ class OpenApiFuzzer:
         choices = random.Random(f"{self._seed} {operation.id}")
         try:
             example = self._world.prepare(operation)
-        except AssertionError:  # an earlier request has written something that conflicts with it
+        except (AssertionError, WaitTimeoutError):
+            # An earlier request has written something that conflicts with it.
             example = None
         for mode in GenerationMode:
             for case in self._generate(operation, mode, choices.getrandbits(32)):

@@ -10,7 +10,7 @@ import asyncio
 import datetime
 import ssl
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -26,6 +26,7 @@ from h2.connection import H2Connection
 from h2.events import RequestReceived
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
 from proconsul.domain.mesh.config_entries.forms import from_map
@@ -41,6 +42,7 @@ from proconsul.runtime.scope import TaskScope
 from tests.interop.envoy_support import Client, running_envoy
 from tests.support.control_plane import ControlPlane
 from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of
+from tests.support.waiting import eventually
 
 HOST = "127.0.0.1"
 DOMAIN = "t.consul"
@@ -209,13 +211,6 @@ class Callers:
     async def status(self, leaf: IssuedCert, name: str, to: str = "gateway", **more: str) -> int:
         return (await self.fetch(leaf, name, to, **more))[0]
 
-    async def until(self, check: Callable[[], Awaitable[object]], expected: object = True) -> None:
-        deadline = asyncio.get_running_loop().time() + 60
-        while (found := await check()) != expected:
-            logs = "".join(log.read_text()[-1500:] for log in self._folder.rglob("*.log"))
-            assert asyncio.get_running_loop().time() < deadline, f"{found!r}\n{logs}"
-            await asyncio.sleep(0.05)
-
 
 class Exporter(Callers):
     """The cluster, whose proxies are called."""
@@ -297,7 +292,7 @@ class Exporter(Callers):
 
     async def admits(self, leaf: IssuedCert, peer: str) -> None:
         """Waits until a caller gets to both services."""
-        await self.until(lambda: self.reaches(leaf, peer), (True, True))
+        await eventually(lambda: self.reaches(leaf, peer), accept=equals((True, True)))
 
 
 @asynccontextmanager

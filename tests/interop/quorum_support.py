@@ -93,7 +93,7 @@ class Cluster:
                     assert value == other[key], f"{key} at {server.name}: {value} != {other[key]}"
             return first
 
-        return until(equal, step=0.2)
+        return until(equal, interval_s=0.2)
 
 
 def leader_of(servers: list[AgentProcess]) -> AgentProcess:

@@ -103,7 +103,7 @@ def assert_equal_replicas(ours: AgentProcess, theirs: AgentProcess) -> tuple[byt
         assert not (found := differences(*states)), "\n".join(found)
         return states
 
-    return until(equal, seconds=30)
+    return until(equal, timeout_s=30)
 
 
 def _values(data: bytes) -> list[Any]:

@@ -18,7 +18,7 @@ def report(agent: AgentProcess) -> Any:
 def next_good(agent: AgentProcess, after: Any = None) -> Any:
     """Waits for a good snapshot with a higher index than `after`."""
     index = after["Index"] if after else 0
-    return until(lambda: (last := report(agent)["Last"])["Index"] > index and last, step=0.2)
+    return until(lambda: (last := report(agent)["Last"])["Index"] > index and last, interval_s=0.2)
 
 
 def keep_changing(agent: AgentProcess) -> bool:

@@ -143,7 +143,7 @@ def kubernetes(tmp_path: Path) -> Iterator[tuple[int, Path]]:
         running(peers.kube_apiserver(), apiserver, tmp_path),
     ):
         ca = tmp_path / "apiserver.crt"
-        until(lambda: https(port, ca, "/api/v1/namespaces/default"), step=0.5)
+        until(lambda: https(port, ca, "/api/v1/namespaces/default"), interval_s=0.5)
         yield port, ca
 
 
@@ -234,5 +234,5 @@ def test_logins_work_in_a_mixed_quorum(
             reader = acl(leader, "token create -policy-name builtin/global-read-only")["SecretID"]
             until(lambda: call(follower, "GET", "/v1/agent/self", token=reader)[0] == 200)
             until(
-                lambda: not may_register(follower, token["SecretID"], "web"), step=1
+                lambda: not may_register(follower, token["SecretID"], "web"), interval_s=1
             )  # it expires

@@ -32,12 +32,12 @@ def test_a_replica_takes_over_when_the_leader_stops(
     servers: list[AgentProcess], tmp_path: Path
 ) -> None:
     with member(servers[0], "a", tmp_path) as first:
-        until(lambda: leader(servers[0]) == "a", 90)
+        until(lambda: leader(servers[0]) == "a", timeout_s=90)
         with member(servers[1], "b", tmp_path):
-            until(lambda: registered(servers[1], "replica") == ["b"], 90)
+            until(lambda: registered(servers[1], "replica") == ["b"], timeout_s=90)
             first.terminate()
-            until(lambda: leader(servers[1]) == "b", 60)
-            until(lambda: registered(servers[1], "master") == ["b"], 30)
+            until(lambda: leader(servers[1]) == "b", timeout_s=60)
+            until(lambda: registered(servers[1], "master") == ["b"], timeout_s=30)
             assert registered(servers[1], "replica") == []
 
 
@@ -47,11 +47,11 @@ def test_a_replica_takes_over_when_the_leader_and_our_leader_die(
     leading = next(server for server in servers if server.leader().startswith(server.address))
     used = [server for server in servers if server is not leading]
     with member(used[0], "a", tmp_path) as first:
-        until(lambda: leader(used[0]) == "a", 90)
+        until(lambda: leader(used[0]) == "a", timeout_s=90)
         with member(used[1], "b", tmp_path):
-            until(lambda: registered(used[1], "replica") == ["b"], 90)
+            until(lambda: registered(used[1], "replica") == ["b"], timeout_s=90)
             leading.stop()
             crash(first, "a", tmp_path)
             # Its session ends after twice its time to live, 20 s, which a new leader counts anew
-            until(lambda: leader(used[1]) == "b", 90)
-            until(lambda: registered(used[1], "master") == ["b"], 30)
+            until(lambda: leader(used[1]) == "b", timeout_s=90)
+            until(lambda: registered(used[1], "master") == ["b"], timeout_s=30)

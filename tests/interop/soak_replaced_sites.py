@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.waiting import WaitTimeoutError
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json, cli
 from tests.interop.agent_support import (
     KEEP_DEAD,
@@ -95,7 +96,7 @@ def _writing(servers: list[AgentProcess], numbers: Iterator[int]) -> Iterator[Co
     def run() -> None:
         while not end.wait(0.2):
             number = next(numbers)
-            with suppress(OSError, http.client.HTTPException, AssertionError):
+            with suppress(OSError, http.client.HTTPException, AssertionError, WaitTimeoutError):
                 _write_round(servers[number % len(servers)], number, accepted)
                 accepted["rounds"] += 1
 
@@ -131,7 +132,7 @@ def _assert_equal_copies(servers: list[AgentProcess], *, shares_keys: bool) -> N
             assert not any(differing.values()), (server.name, differing)
         return True
 
-    until(are_equal, step=0.5)
+    until(are_equal, interval_s=0.5)
 
 
 def _wait_until_healthy(site: list[AgentProcess]) -> None:

@@ -50,7 +50,7 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
         if (token := config / "tokens/management").exists():
             monkeypatch.setenv("CONSUL_HTTP_TOKEN", token.read_text().strip())
             monkeypatch.setenv("CONSUL_HTTP_ADDR", f"{address}:8500")
-        until(lambda: address in run("catalog nodes"), step=0.5)
+        until(lambda: address in run("catalog nodes"), interval_s=0.5)
         return address
 
     file = tmp_path / "last.snap"
@@ -66,7 +66,7 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
         (line,) = re.findall(r"proconsul1_\S+", run("federation invite dc1 -role server"))
         start(stack, "second", f"-node s2 -join {line}")
         run("tls ca rotate -timeout 90s")
-        until(lambda: address in run("catalog nodes"), step=0.5)
+        until(lambda: address in run("catalog nodes"), interval_s=0.5)
 
 
 def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -> None:
@@ -130,15 +130,19 @@ def test_a_frozen_store_delays_neither_writes_nor_a_stop(tmp_path: Path) -> None
         server = ready(agents.server(OURS, "s", snapshot_agent=settings))
         for number in range(20):
             server.put(f"/v1/kv/{number}", os.urandom(500_000))
-        until(lambda: report(server)["Last"]["SizeBytes"] > 10e6, step=1)
+        until(lambda: report(server)["Last"]["SizeBytes"] > 10e6, interval_s=1)
         # The S3 client gives up by itself after 20 to 60 s, depending on the size of socket buffers.
         reload(server, snapshot={"interval": "2s", "timeout": "15s"})
         s3.process.send_signal(signal.SIGSTOP)
         keep_changing(server)
-        until(lambda: "did not finish within 15s" in report(server)["Reason"], 240, step=1)
+        until(
+            lambda: "did not finish within 15s" in report(server)["Reason"],
+            timeout_s=240,
+            interval_s=1,
+        )
         assert server.put("/v1/kv/a", "1")
         s3.process.send_signal(signal.SIGCONT)
-        until(lambda: not report(server)["Failures"], step=1)
+        until(lambda: not report(server)["Failures"], interval_s=1)
         s3.process.send_signal(signal.SIGSTOP)
         keep_changing(server)
         time.sleep(8)
@@ -171,11 +175,11 @@ def test_a_full_disk_is_reported_until_it_has_space(tmp_path: Path, full: str) -
                     file.write(bytes(25 << 20))
                 return "No space" in report(server)["Reason"]
 
-            until(fails, step=0.5)
+            until(fails, interval_s=0.5)
             print(report(server))
             assert Path(first["Location"]).exists()
             filler.unlink()
-            until(lambda: not report(server)["Failures"], step=0.5)
+            until(lambda: not report(server)["Failures"], interval_s=0.5)
             assert "Traceback" not in server.log()
     finally:
         subprocess.run(["umount", "--lazy", filler.parent], check=True)

@@ -48,12 +48,14 @@ def test_a_spring_application_registers_discovers_and_reads_its_configuration(
         ]  # fmt: skip
         with running(command, tmp_path / "log") as application:
             (row,) = until(
-                lambda: call_json(agent, "GET", "/v1/health/service/shop?passing"), 180, 0.5
+                lambda: call_json(agent, "GET", "/v1/health/service/shop?passing"),
+                timeout_s=180,
+                interval_s=0.5,
             )
             assert (row["Service"]["Port"], len(row["Checks"])) == (8080, 2)
             assert show("/stock") == (200, '["http://127.0.0.9:81"]')
             assert show("/greeting") == (200, "hello")
             call_json(agent, "PUT", GREETING, "welcome")
-            until(lambda: show("/greeting") == (200, "welcome"), 240, 0.5)
+            until(lambda: show("/greeting") == (200, "welcome"), timeout_s=240, interval_s=0.5)
             application.terminate()
             until(lambda: not call_json(agent, "GET", "/v1/health/service/shop"))

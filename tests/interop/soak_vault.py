@@ -182,7 +182,7 @@ def test_vault_stores_its_data_fails_over_and_hands_out_tokens(tmp_path: Path) -
         with second.running(storage=storage):
             until(lambda: (ports("active"), ports("standby")) == ([first.port], [second.port]))
             active.close()
-            until(lambda: ports("active") == [second.port], 120)
+            until(lambda: ports("active") == [second.port], timeout_s=120)
             second.call("sys/leases/revoke", lease_id=lease["lease_id"], sync=True)
             assert call(server, "GET", "/v1/acl/token/self", token=lease["data"]["token"])[0] == 403
 

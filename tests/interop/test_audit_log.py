@@ -86,7 +86,7 @@ def log_of(agent: AgentProcess) -> Path:
 
 
 def recorded(agent: AgentProcess, outcome: str = "success", **fields: Any) -> dict[str, Any]:
-    return until(lambda: find_events(log_of(agent), outcome, **fields), 20)[-1]
+    return until(lambda: find_events(log_of(agent), outcome, **fields), timeout_s=20)[-1]
 
 
 @pytest.mark.parametrize("software", ["ours", pytest.param("consul", marks=pytest.mark.peer)])
@@ -175,7 +175,7 @@ def assert_statuses(agent: AgentProcess, expected: dict[str, str]) -> None:
         assert not expected.items() - found.items()
         return True
 
-    until(are_complete, 20)
+    until(are_complete, timeout_s=20)
 
 
 def test_logins_and_the_secrets_in_legacy_paths(agents: Agents) -> None:

@@ -230,7 +230,7 @@ def test_servers_come_and_go(deployment: Deployment) -> None:
             rest = [server for server in cluster.servers if server is not victim]
             cluster.leader(rest)
             done = mine.done
-            until(lambda done=done: mine.done > done + 20)  # type: ignore[misc]
+            until(lambda done=done: mine.done > done + 20)
             victim.start()
             cluster.leader()
             until(lambda: len(cluster.leader().get("/v1/health/service/consul?passing")) == 3)

@@ -31,6 +31,7 @@ from msgspec.structs import replace
 from proconsul.compat.releases import CONSUL_1_16
 from proconsul.compat.rules import RULES_1_16
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.dev.waiting import WaitTimeoutError
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
@@ -135,7 +136,7 @@ def _unless_own_panic(consul: AgentProcess, *, leads: bool = False) -> Iterator[
     """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`, or of a request as the leader."""
     try:
         yield
-    except (AssertionError, OSError, http.client.HTTPException):
+    except (AssertionError, OSError, http.client.HTTPException, WaitTimeoutError):
         log = consul.log()
         if not (_CONSULS_OWN_PANIC.search(log) or (leads and "\npanic: " in log)):
             raise

@@ -119,7 +119,7 @@ def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None
     assert "http.envoy_metrics.downstream_rq_active" in get(machine, stats, "/stats")[1]
     assert get(machine, prometheus, "/config_dump")[0] == 404
     assert get(machine, stats, "/stats/../config_dump")[0] == 404
-    until(lambda: re.search(rb"envoy.cluster_name:1a47f6e1~s1(,|$)", sink.recv(9000)), step=0)
+    until(lambda: re.search(rb"envoy.cluster_name:1a47f6e1~s1(,|$)", sink.recv(9000)), interval_s=0)
 
 
 def test_metrics_of_another_backend_are_served_over_tls_and_admin_calls_are_logged(

@@ -13,7 +13,8 @@ import pytest
 
 from proconsul.dev.ports import free_ports
 from proconsul.gossip.core.serf import MemberStatus
-from tests.interop.gossip_support import Ours, consul_binary, eventually, process, run
+from tests.interop.gossip_support import Ours, consul_binary, process, run
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 ALIVE = MemberStatus.ALIVE

@@ -46,6 +46,6 @@ def test_an_idle_datacenter_is_healthy_and_a_fourth_server_gets_its_vote(tmp_pat
             servers = first.get("/v1/operator/raft/configuration")["Servers"]
             return any(server["Node"] == "s4" and server["Voter"] for server in servers)
 
-        until(has_vote, step=0.5)
+        until(has_vote, interval_s=0.5)
     finally:
         agents.close()

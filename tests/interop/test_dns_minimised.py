@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import dnslib
 import pytest
 
+from proconsul.dev import waiting
 from tests.interop.agent_support import OURS, Agents, ready
 from tests.interop.dns_support import DnsQuery, exchange
 from tests.support import peers
@@ -76,15 +77,8 @@ def resolver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def _wait_for(address: str, log: Path) -> None:
-    until_s = time.monotonic() + START_S
-    while time.monotonic() < until_s:
-        try:
-            exchange(address, DnsQuery("localhost").packed(), port=5353, timeout_s=0.5)
-        except OSError:
-            time.sleep(0.05)
-        else:
-            return
-    raise AssertionError(f"Unbound did not start: {log.read_text()}")
+    query = partial(exchange, address, DnsQuery("localhost").packed(), port=5353, timeout_s=0.5)
+    waiting.until(query, f"Unbound responds (its log is {log})", START_S)
 
 
 @pytest.mark.parametrize(

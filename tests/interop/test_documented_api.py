@@ -109,7 +109,7 @@ def check_permissions(world: DocumentedWorld, name: str) -> None:
         return reply
 
     # Coordinates, events, federation states and the health of servers arrive in the background.
-    reply = until(succeeds, 30) if name in READS else succeeds()
+    reply = until(succeeds, timeout_s=30) if name in READS else succeeds()
     if reply.status == 200:
         check_schema(name, reply)
     for fewer in weakened(filtered):
@@ -146,7 +146,7 @@ def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name:
     if Supports.DC in supports:
         assert re.search(b"No path to datacenter|nowhere", get("dc=nowhere").body)
     if Supports.BLOCKING in supports:
-        until(blocks, 30)
+        until(blocks, timeout_s=30)
 
 
 def test_parameters_that_change_a_response_have_its_schema(world: DocumentedWorld) -> None:

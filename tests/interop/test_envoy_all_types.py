@@ -15,15 +15,10 @@ from proconsul.dev.ports import free_port
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.xds import subscriptions
-from tests.interop.envoy_support import (
-    HandSource,
-    control_plane,
-    envoy_binary,
-    eventually,
-    running_envoy,
-)
+from tests.interop.envoy_support import HandSource, control_plane, envoy_binary, running_envoy
 from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 
@@ -91,7 +86,7 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
             source.set("web", https_proxy(address, "a", a, old))
             await envoy.ready()
             requesting = asyncio.ensure_future(request_repeatedly())
-            await eventually(lambda: ("old", "a") in responses, "an answer")
+            await eventually(lambda: ("old", "a") in responses, "an answer", interval_s=0.01)
             start = sent(caplog.records)
             assert start[:3] == [
                 ("Cluster", 1, 0),
@@ -102,8 +97,12 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
 
             caplog.clear()
             source.set("web", https_proxy(address, "b", b, new))
-            await eventually(lambda: ("new", "b") in responses, "an answer of the other backend")
-            await eventually(lambda: ("Cluster", 0, 1) in sent(caplog.records), "the removal")
+            await eventually(
+                lambda: ("new", "b") in responses, "an answer of the other backend", interval_s=0.01
+            )
+            await eventually(
+                lambda: ("Cluster", 0, 1) in sent(caplog.records), "the removal", interval_s=0.01
+            )
             assert sent(caplog.records) == [
                 ("Cluster", 1, 0),
                 ("Secret", 1, 0),
@@ -112,14 +111,18 @@ async def test_requests_succeed_while_everything_behind_the_listener_is_replaced
                 ("Cluster", 0, 1),
             ]
             count = len(responses)
-            await eventually(lambda: len(responses) > count + 20, "answers after the removal")
+            await eventually(
+                lambda: len(responses) > count + 20, "answers after the removal", interval_s=0.01
+            )
             assert responses[-1] == ("new", "b")
             enough.set()
             await requesting
 
             caplog.clear()
             source.set("web", ResourceSet())
-            await eventually(lambda: len(sent(caplog.records)) == 2, "two removals")
+            await eventually(
+                lambda: len(sent(caplog.records)) == 2, "two removals", interval_s=0.01
+            )
             assert sent(caplog.records) == [("Listener", 0, 1), ("Cluster", 0, 1)]
             await envoy.shows("/listeners", "entrance", is_present=False)
             assert plane.shared.refusals == 0

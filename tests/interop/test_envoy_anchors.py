@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.dev.waiting import equals
 from proconsul.domain.mesh.ca.anchors import (
     AnchorSet,
     Cutoffs,
@@ -25,6 +26,7 @@ from proconsul.rpc import methods
 from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import DOMAIN, HOST, Exporter, allow, exporting
 from tests.support.mesh_signers import Signer
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 DB = service_sni("db", "dc1", DOMAIN)
@@ -102,11 +104,11 @@ async def test_the_handshake_refuses_exactly_the_excluded_chains(tmp_path: Path)
             leaves = (kept | ended).items()
             return {name for name, leaf in leaves if await cluster.hears(leaf, DB, "db")}
 
-        await cluster.until(admitted, {*kept, *ended})
+        await eventually(admitted, accept=equals({*kept, *ended}))
         resuming = ResumingCaller(removed.leaf("payments"), cluster.ports["db"], tmp_path)
-        await cluster.until(lambda: asyncio.to_thread(resuming.call), "resumed")
+        await eventually(lambda: asyncio.to_thread(resuming.call), accept=equals("resumed"))
         trust(cluster, AnchorSet(anchors, ("dc_2.0",), (STOLEN,)))
-        await cluster.until(admitted, {*kept})
+        await eventually(admitted, accept=equals({*kept}))
         assert await asyncio.to_thread(resuming.call) == "refused"
 
 
@@ -125,7 +127,7 @@ async def test_a_cutoff_closes_only_the_connections_that_may_be_the_culprits(
     async with exporting(
         tmp_path, prepare=lambda new: trust(new, anchors), proxies=["gateway", "db"]
     ) as cluster:
-        await cluster.until(lambda: cluster.hears(root.leaf("web"), DB))
+        await eventually(lambda: cluster.hears(root.leaf("web"), DB))
         clients = {
             (service, via): await cluster.connect(
                 root.leaf(service), DB, via, [source_hint(service)]
@@ -139,9 +141,9 @@ async def test_a_cutoff_closes_only_the_connections_that_may_be_the_culprits(
 
         assert await still_open() == set(clients)
         trust(cluster, anchors, services={"payments": 1})
-        await cluster.until(still_open, {("web", "db"), ("web", "gateway")})
+        await eventually(still_open, accept=equals({("web", "db"), ("web", "gateway")}))
         trust(cluster, anchors, services={"payments": 1}, datacenters=1, at_gateways=True)
-        await cluster.until(still_open, {("web", "db")})
+        await eventually(still_open, accept=equals({("web", "db")}))
         assert await cluster.hears(root.leaf("payments"), DB)
         for client in clients.values():
             await client.close()

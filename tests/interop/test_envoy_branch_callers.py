@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 import pytest
 
+from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse
@@ -38,6 +39,7 @@ from tests.interop.peer_callers_support import (
     exporting,
 )
 from tests.support import intention_model as model
+from tests.support.waiting import eventually
 
 DB = service_sni("db", "dc1", DOMAIN)
 API = service_sni("api", "dc1", DOMAIN)
@@ -82,7 +84,7 @@ class Centre:
     async def open(self, datacenter: str, service: str) -> Client:
         """Waits until a caller may connect to `db`, and returns its connection."""
         call = (self.leaf(datacenter, service), DB, "db", caller_hints(service, datacenter))
-        await self.cluster.until(partial(self.cluster.hears, *call))
+        await eventually(partial(self.cluster.hears, *call))
         client = await self.cluster.connect(*call)
         assert await client.reader.readline() == b"hello\n"
         return client
@@ -167,7 +169,7 @@ async def test_generated_intentions_admit_what_the_model_does(
             calls = [(*call, random.choice((0, 0, 0, 1, 2, 3))) for call in every_call]
             centre.intend(rules)
             await asyncio.sleep(0.3)  # Calls before the update would only have to be repeated.
-            await centre.cluster.until(partial(first_difference, rules, calls), None)
+            await eventually(partial(first_difference, rules, calls), accept=equals(None))
 
 
 async def test_a_branch_cannot_send_a_visitors_claims_even_under_the_edges_name(
@@ -186,7 +188,7 @@ async def test_a_branch_cannot_send_a_visitors_claims_even_under_the_edges_name(
         async def is_admitted() -> bool:
             return bool(await received("shop1"))
 
-        await centre.cluster.until(is_admitted)
+        await eventually(is_admitted)
         for datacenter, expected in (("shop1", ["kept"]), ("dc1", ["claims", "kept"])):
             request = await received(datacenter)
             assert [
@@ -223,7 +225,9 @@ async def test_a_branch_passes_for_nobody_else_whatever_its_ca_signs(tmp_path: P
         own = caller_hints("till", "shop1")
         others = [(), caller_hints("till", "shop12"), [gateway_hint("acme")]]
         await (await centre.open("shop1", "till")).close()
-        await cluster.until(partial(cluster.status, centre.leaf("dc1", "job"), API, "api"), 200)
+        await eventually(
+            partial(cluster.status, centre.leaf("dc1", "job"), API, "api"), accept=equals(200)
+        )
         denied = uri_of("shop1", "web")
         for stolen in (uri_of("dc1", "till"), uri_of("shop12", "till"), GATEWAY_ID):
             forgeries = [

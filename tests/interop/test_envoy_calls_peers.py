@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -18,6 +18,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import structs
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import client_hello
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert
@@ -36,6 +37,7 @@ from tests.support import imports_support as support
 from tests.support.control_plane import ControlPlane
 from tests.support.imports_support import GATEWAY, LOCAL_DB, caller, entry, imported, upstream
 from tests.support.proxy_support import ENVIRONMENT, Agent, running_agent, sidecar_row
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 EAST_DB = "db.default.default.us.external.east.consul"
@@ -119,12 +121,6 @@ async def greeting(port: int, server_name: str = "", source: str = HOST) -> str:
     return ""
 
 
-async def until(expected: str, check: Callable[[], Awaitable[str]]) -> None:
-    async with asyncio.timeout(60):
-        while await check() != expected:  # noqa: ASYNC110 - Envoy reports no change
-            await asyncio.sleep(0.05)
-
-
 def on_loopback(row: c.CheckServiceNode, port: int) -> c.CheckServiceNode:
     return structs.replace(row, service=structs.replace(row.service, address=HOST, port=port))
 
@@ -145,7 +141,7 @@ async def test_a_peer_cannot_use_a_gateway_as_a_relay(tmp_path: Path) -> None:
         cluster.dial((EAST_SERVERS, [f"{HOST}:{inside}"]))
         await machine.run(gateway)
         for name in (EAST_DB, EAST_SERVERS):
-            await until("inside", lambda name=name: greeting(gateway.port, name))  # type: ignore[misc]
+            await eventually(partial(greeting, gateway.port, name), accept=equals("inside"))
             accepted = machine.accepted
             for spelling in (name, name.upper(), f"a.{name}") * 10:
                 assert not await greeting(gateway.port, spelling, STRANGER)
@@ -162,13 +158,13 @@ async def test_a_change_of_the_permitted_callers_closes_no_connection(tmp_path: 
         port = await machine.listen("east")
         machine.cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, port))
         await machine.run(gateway)
-        await until("east", lambda: greeting(gateway.port, EAST_DB))
+        await eventually(lambda: greeting(gateway.port, EAST_DB), accept=equals("east"))
         opened = Client(*await asyncio.open_connection(HOST, gateway.port, local_addr=(HOST, 0)))
         opened.writer.write(client_hello(EAST_DB))
         assert await opened.reader.readline() == b"east\n"
         proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": [STRANGER]})
         machine.register(structs.replace(gateway, proxy=proxy))
-        await until("east", lambda: greeting(gateway.port, EAST_DB, STRANGER))
+        await eventually(lambda: greeting(gateway.port, EAST_DB, STRANGER), accept=equals("east"))
         assert not await greeting(gateway.port, EAST_DB)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(opened.reader.read(), 1.5)  # longer than Envoy drains
@@ -195,8 +191,10 @@ async def test_the_permitted_callers_stay_current_while_peerings_come_and_go(
             machine.register(structs.replace(gateway, proxy=proxy))
             for peer in peers:
                 call = partial(greeting, gateway.port, EAST_DB.replace("east", peer))
-                await until("peer" if peer in peered else "", partial(call, source))
-                await until("", partial(call, f"127.9.0.{number - 1}"))
+                await eventually(
+                    partial(call, source), accept=equals("peer" if peer in peered else "")
+                )
+                await eventually(partial(call, f"127.9.0.{number - 1}"), accept=equals(""))
 
 
 async def test_a_peer_cannot_shadow_a_route_of_a_gateway(tmp_path: Path) -> None:
@@ -225,7 +223,9 @@ async def test_a_peer_cannot_shadow_a_route_of_a_gateway(tmp_path: Path) -> None
                 )
                 cluster.peer(support.bundle(peer, domain, [EAST.root, WEST.root]), row)
         await machine.run(gateway)
-        await until("evil", lambda: greeting(gateway.port, "server.dc1.peering.last.consul"))
+        await eventually(
+            lambda: greeting(gateway.port, "server.dc1.peering.last.consul"), accept=equals("evil")
+        )
         assert {name: await greeting(gateway.port, name) for name in owners} == owners
 
 
@@ -254,7 +254,7 @@ async def test_a_call_accepts_only_the_peers_roots_and_the_services_identity(
                 caller(*upstreams, upstream("db", "west", free_port())), port=free_port()
             )
         )
-        await until("reached", lambda: greeting(ports[-1]))
+        await eventually(lambda: greeting(ports[-1]), accept=equals("reached"))
         assert [await greeting(port) for port in ports[:-1]] == [""] * len(wrong)
 
 
@@ -275,7 +275,7 @@ async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_pe
         await machine.run(
             gateway, structs.replace(caller(upstream("db", "", port)), port=free_port())
         )
-        await until("old", lambda: greeting(port))
+        await eventually(lambda: greeting(port), accept=equals("old"))
         opened = Client(*await asyncio.open_connection(HOST, port))
         assert await opened.reader.readline() == b"old\n"
         both = EAST.bundle("east", root_pems=[EAST.root, rotated.root])
@@ -315,7 +315,9 @@ async def test_a_deletion_ends_a_request_that_an_ingress_gateway_has_sent_to_the
         links = IndexedGatewayServices(services=[link])
         cluster.servers.set(methods.CATALOG_GATEWAY_SERVICES, links)
         await machine.run(c.NodeService(c.INGRESS_GATEWAY, "in", "in", address=HOST))
-        await until("HTTP/1.1 400 Bad Request", lambda: greeting(port, "no.http"))
+        await eventually(
+            lambda: greeting(port, "no.http"), accept=equals("HTTP/1.1 400 Bad Request")
+        )
         opened = Client(*await asyncio.open_connection(HOST, port))
         opened.writer.write(b"GET / HTTP/1.1\r\nHost: db.ingress.consul\r\n\r\n")
         assert b"200 OK" in await opened.reader.readuntil(b"\r\n\r\n")

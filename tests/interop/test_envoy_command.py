@@ -15,6 +15,7 @@ from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from tests.interop.envoy_support import HandSource, control_plane, envoy_binary
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 
@@ -37,14 +38,12 @@ async def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None
     with (tmp_path / "log").open("wb") as log:
         process = subprocess.Popen(argv, stdout=log, stderr=log)  # noqa: ASYNC220 - immediately
     try:
-        async with asyncio.timeout(60):
-            while True:
-                try:
-                    _, writer = await asyncio.open_connection("127.0.23.1", port)
-                    break
-                except OSError:
-                    assert process.poll() is None, (tmp_path / "log").read_text()
-                    await asyncio.sleep(0.02)
+
+        async def listens() -> asyncio.StreamWriter:
+            assert process.poll() is None, (tmp_path / "log").read_text()
+            return (await asyncio.open_connection("127.0.23.1", port))[1]
+
+        writer = await eventually(listens, interval_s=0.02, not_yet=(OSError,))
         writer.close()
         proc = Path(f"/proc/{process.pid}")
         assert os.path.samefile(proc / "exe", binary)

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from proconsul.dev.ports import free_port
+from tests.interop.agent_support import until
 from tests.interop.extension_support import Callees, teapot_module
-from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on, wait
+from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 
 pytestmark = pytest.mark.peer
@@ -32,10 +33,10 @@ class ExtendedMesh(Mesh):
         self.api("PUT", "/v1/config", defaults("db", *extensions, **fields))
 
     def responds(self, code: int, path: str = "/") -> None:
-        wait(lambda: status(self.port, path) == code)
+        until(lambda: status(self.port, path) == code)
 
     def reports(self, text: str) -> None:
-        wait(lambda: text in str(self.api("GET", "/v1/agent/proxy-problems")))
+        until(lambda: text in str(self.api("GET", "/v1/agent/proxy-problems")), not_yet=(OSError,))
 
     def serve(self, name: str, port: int) -> None:
         self.application_port = port
@@ -77,7 +78,7 @@ def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: Extended
     denial = 'call:respond({[":status"] = "401"}, "")'
     script = f'call:body() if call:headers():get("key"):lower() ~= "right" then {denial} end'
     mesh.extend(lua(script, required=True))
-    wait(lambda: status(mesh.port, key="wrong") == 401)
+    until(lambda: status(mesh.port, key="wrong") == 401)
     assert status(mesh.port, key="right") == 200
     assert status(mesh.port) == 500
     with closing(Connection("127.0.0.1", mesh.port, timeout=20)) as connection:
@@ -141,7 +142,7 @@ def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: Ext
     mesh.extend(Protocol="tcp")
     unchecked = mesh.established(mesh.port)
     mesh.extend(authz("Grpc", mesh.grpc), Protocol="tcp")
-    wait(lambda: status_on(unchecked) == 0)
+    until(lambda: status_on(unchecked) == 0)
     checked = mesh.established(mesh.port)
     mesh.callees.denies_all = True
     assert status(mesh.port) == 0
@@ -175,7 +176,7 @@ def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> 
     body = f"{protocol} %UPSTREAM_CLUSTER% %PROTOCOL%"
     mesh.extend(otel(mesh.grpc["URI"], Body=body, **config), Protocol=protocol)
     record = {"http": "http local_app HTTP/1.1", "tcp": "tcp local_app -"}[protocol]
-    wait(lambda: status(mesh.port) == 200 and record in str(mesh.callees.exports))
+    until(lambda: status(mesh.port) == 200 and record in str(mesh.callees.exports))
     assert 'string_value: "7"' in str(mesh.callees.exports)
 
 
@@ -203,7 +204,7 @@ def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedMesh) -
     with socket.create_server(("127.0.0.1", 0)) as application:
         mesh.serve("mail", application.getsockname()[1])
         port = mesh.caller("sender", "mail")
-        wait(lambda: status(port) == 0 and bool(mesh.callees.checks))
+        until(lambda: status(port) == 0 and bool(mesh.callees.checks))
         application.setblocking(False)
         with pytest.raises(BlockingIOError):
             application.accept()

@@ -39,11 +39,11 @@ from tests.interop.envoy_support import (
     connect_when_ready,
     control_plane,
     envoy_binary,
-    eventually,
     running_envoy,
     tls_echo,
 )
 from tests.support.control_plane import ControlPlane
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
@@ -195,7 +195,9 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         await w.plane.stop()
         assert await client.request("4") == "alpha:4"
         w.plane = await control_plane(w.source, port)
-        await eventually(lambda: w.plane.shared.pushes >= 2, "both Envoys are back")
+        await eventually(
+            lambda: w.plane.shared.pushes >= 2, "both Envoys are back", interval_s=0.01
+        )
         await asyncio.sleep(0.2)
         assert w.plane.shared.pushes == w.plane.streams == 2
         assert await client.request("5") == "alpha:5"
@@ -226,7 +228,7 @@ async def test_refused_configuration_is_logged_once_and_changes_nothing(
         client = await w.dial("server.dc2.consul")
         with caplog.at_level(logging.WARNING, "proconsul.envoy"):
             w.source.set("gw-dc1", broken(w.dc1()))
-            await eventually(lambda: w.plane.shared.refusals == 1, "the NACK")
+            await eventually(lambda: w.plane.shared.refusals == 1, "the NACK", interval_s=0.01)
             w.source.set("gw-dc1", broken(w.dc1()))
             await asyncio.sleep(0.2)
         assert w.plane.shared.refusals == 1

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.domain.mesh.config_entries.messages import (
@@ -38,6 +39,7 @@ from tests.interop.peer_callers_support import (
     sni,
 )
 from tests.support.extension_entries import lua
+from tests.support.waiting import eventually
 
 NEITHER = (False, False)
 BOTH = (True, True)
@@ -161,8 +163,10 @@ async def test_a_request_waits_for_a_sidecar_that_learns_of_the_export_after_the
 
     async with exporting(tmp_path, prepare=prepare, proxies=("gateway", "api")) as cluster:
         request = partial(cluster.status, cluster.acme.leaf("web"), sni("api", "acme"))
-        await cluster.until(partial(cluster.status, cluster.ours.leaf("web"), LOCAL_API), 200)
-        await cluster.until(request, 503)
+        await eventually(
+            partial(cluster.status, cluster.ours.leaf("web"), LOCAL_API), accept=equals(200)
+        )
+        await eventually(request, accept=equals(503))
         asyncio.get_running_loop().call_later(0.7, informed.set)
         assert await request() == 200
 
@@ -239,7 +243,7 @@ async def test_an_extension_learns_the_name_of_a_peers_caller_only_from_our_gate
             (acme.leaf("web"), sni("api", "acme"), f"web@{acme.domain}"),
             (cluster.ours.leaf("shop"), LOCAL_API, f"shop@{DOMAIN}"),
         ):
-            await cluster.until(partial(cluster.status, leaf, name), 200)
+            await eventually(partial(cluster.status, leaf, name), accept=equals(200))
             assert f"x-caller: {caller}" in (await cluster.fetch(leaf, name, **forged))[1]
         # Past the gateway, the script fails for want of a name.
         assert await cluster.status(acme.leaf("web"), sni("api", "acme"), "api", **forged) == 500
@@ -279,7 +283,7 @@ async def test_a_bad_trust_bundle_affects_only_its_own_peer(
         cluster.export(**{bundle.peer_name: ["db", "api"] for bundle in bundles})
         cluster.intend(deny("shop", "acme"), deny("web", "copy"))
         await cluster.admits(late.leaf("web"), "zed")
-        await cluster.until(lambda: cluster.reaches(acme.leaf("shop"), "acme"), NEITHER)
+        await eventually(lambda: cluster.reaches(acme.leaf("shop"), "acme"), accept=equals(NEITHER))
         assert await cluster.reaches(acme.leaf("web"), "acme") == BOTH
         assert await cluster.hears(ours.leaf("web"), LOCAL_DB)
         # With acme's trust domain, it still has only its own intentions.
@@ -371,8 +375,8 @@ async def test_the_gateway_applies_the_chain_but_no_router_may_name_the_caller(
     async with exporting(tmp_path, prepare=prepare) as cluster:
         web = cluster.acme.leaf("web")
         front = sni("front", "acme")
-        await cluster.until(lambda: cluster.hears(web, sni("alias", "acme")))
-        await cluster.until(lambda: cluster.status(web, front, path="/old"), 200)
+        await eventually(lambda: cluster.hears(web, sni("alias", "acme")))
+        await eventually(lambda: cluster.status(web, front, path="/old"), accept=equals(200))
         _, seen = await cluster.fetch(web, front, path="/old")
         assert ("GET /new" in seen, "-cert" in seen) == (True, False)
         assert await cluster.status(web, front) == 503
@@ -406,7 +410,7 @@ async def test_grpc_is_split_between_subsets_and_has_the_intentions_of_its_peer(
         shop = cluster.acme.leaf("shop")
         name = sni("api", "acme")
         for leaf, status in ((web, 200), (web, 503), (shop, 403)):
-            await cluster.until(partial(cluster.status, leaf, name), status)
+            await eventually(partial(cluster.status, leaf, name), accept=equals(status))
 
 
 async def test_a_terminating_gateway_checks_peers_like_a_sidecar(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import re
 import signal
 from collections.abc import AsyncIterator
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.topology import Topology
@@ -41,6 +43,7 @@ from tests.interop.envoy_support import (
     tls_echo,
 )
 from tests.interop.test_envoy_gateway import TRUST
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(120)]
 NAMES = ("s.server.c.consul", f"web.default.c.internal.{TRUST}")
@@ -83,8 +86,12 @@ class Triangle:
     async def takes(self, hop: str, source: str = "a") -> None:
         """Waits until a gateway's route to c is through `hop`."""
         clock = asyncio.get_running_loop().time
-        while await next_hop(self.addresses[source], "c", "consul", EVERYBODY, clock() + 30) != hop:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(
+            lambda: next_hop(self.addresses[source], "c", "consul", EVERYBODY, clock() + 30),
+            timeout_s=math.inf,
+            interval_s=0.02,
+            accept=equals(hop),
+        )
 
     async def has_checked(self, name: str) -> None:
         """Waits until no cluster of a gateway waits for its first checks."""

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from proconsul.cli.main import main
 from proconsul.dev.ports import free_port
-from proconsul.dev.waiting import Missing, until
+from tests.interop.agent_support import until
 from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
@@ -57,7 +57,7 @@ class Mesh:
             "-hcl",
             json.dumps({"ports": {**self._ports, "dns": -1}, **config}),
         )
-        wait(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
+        until(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
 
     def _run(self, name: str, *arguments: str) -> None:
         with (self._folder / f"{name}.log").open("wb") as log:
@@ -113,7 +113,7 @@ class Mesh:
 
     def established(self, port: int) -> Connection:
         """Returns a connection that has worked, and that is never opened again."""
-        wait(lambda: status(port) == 200)
+        until(lambda: status(port) == 200)
         connection = self._stack.enter_context(
             closing(Connection("127.0.0.1", port, timeout=WAIT_TIMEOUT_S))
         )
@@ -136,14 +136,6 @@ def status_on(connection: Connection, path: str = "/", **headers: str) -> int:
 def status(port: int, path: str = "/", **headers: str) -> int:
     with closing(Connection("127.0.0.1", port, timeout=20)) as connection:
         return status_on(connection, path, **headers)
-
-
-def wait(holds: Callable[[], bool]) -> None:
-    def check() -> None:
-        if not holds():
-            raise Missing("the expected answer")
-
-    until(check, f"the condition in line {holds.__code__.co_firstlineno}", WAIT_TIMEOUT_S)
 
 
 @pytest.fixture
@@ -181,7 +173,7 @@ def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_c
         mesh.api("PUT", "/v1/config", entry)
     assert mesh.intention("create", "-deny", "web", "db") == 0
     assert "proconsul intention disconnect web db" in capsys.readouterr().err
-    wait(lambda: status(ports[0]) == 0)
+    until(lambda: status(ports[0]) == 0)
     time.sleep(2)  # longer than Envoy drains
     assert (status_on(of_web), status_on(of_api)) == (200, 200)
     assert mesh.intention("disconnect", "web", "db") == 0
@@ -204,10 +196,10 @@ def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None
     def statuses(name: str) -> dict[str, int]:
         return {to: status(port) for to, port in ports[name].items()}
 
-    wait(lambda: statuses("Shop-Api") == {"db": 200, "api": 200})
+    until(lambda: statuses("Shop-Api") == {"db": 200, "api": 200}, not_yet=(OSError,))
     mesh.intend("shop-api", "*", "deny")
-    wait(lambda: statuses("Shop-Api") == refusals)
-    wait(lambda: statuses("Shop-App") == {"db": 200, "api": 200})
+    until(lambda: statuses("Shop-Api") == refusals, not_yet=(OSError,))
+    until(lambda: statuses("Shop-App") == {"db": 200, "api": 200}, not_yet=(OSError,))
     assert statuses("Shop-Api") == refusals
     for name, is_allowed in (("Shop-Api", False), ("Shop-App", True)):
         check = mesh.api("GET", f"/v1/connect/intentions/check?source={name}&destination=db")
@@ -216,7 +208,7 @@ def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None
         call = {"Target": "db", "ClientCertURI": uri}
         assert mesh.api("POST", "/v1/agent/connect/authorize", call)["Authorized"] is is_allowed
     mesh.intend("Shop-Api", "db", "allow")  # it has the higher precedence
-    wait(lambda: statuses("Shop-Api") == {"db": 200, "api": 403})
+    until(lambda: statuses("Shop-Api") == {"db": 200, "api": 403}, not_yet=(OSError,))
 
 
 def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) -> None:
@@ -231,7 +223,7 @@ def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) 
     assert mesh.troubleshoot("web", "db") == 0
     assert mesh.troubleshoot("web", "unknown") == 1
     mesh.api("DELETE", "/v1/config/service-resolver/db")
-    wait(lambda: mesh.troubleshoot("web", "db") == 1)
+    until(lambda: mesh.troubleshoot("web", "db") == 1, not_yet=(OSError,))
 
 
 def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
@@ -247,7 +239,7 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
     mesh.start("api")
     web = mesh.caller("web", "api")
     other = mesh.caller("myweb", "api")
-    wait(lambda: status(web, "/a/b") == 200 and status(other, "/a/b") == 403)
+    until(lambda: status(web, "/a/b") == 200 and status(other, "/a/b") == 403)
     assert status(web, "/a/admin", role="admin") == 200
     assert status(web, "/a/admin", role="guest") == 403
     for path in ("/a/admin", "/a/b/../admin", "/ab"):
@@ -263,9 +255,9 @@ def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Mesh) -> None
     mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
     mesh.start("api", Config={"protocol": "tcp"})
     web, other = (mesh.caller(name, "api", Config={"protocol": "tcp"}) for name in ("web", "other"))
-    wait(lambda: status(web, "/admin") == status(other, "/admin") == 200)
+    until(lambda: status(web, "/admin") == status(other, "/admin") == 200)
     mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
-    wait(lambda: status(web, "/admin") == 0)
+    until(lambda: status(web, "/admin") == 0)
     assert [status(port) for port in (web, other)] == [0, 200]
 
 
@@ -283,7 +275,7 @@ def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Mesh) -> None
     mesh.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
     mesh.start("api")
     web = mesh.caller("web", "api")
-    wait(lambda: status(web) == 200)
+    until(lambda: status(web) == 200)
     denied = (
         "//v1/admin", "/v1//admin/x", "/v1%2Fadmin", "/v1%5cadmin", "/v1\\admin", "/v1;x/admin",
         "/v1/%61dmin", "/v1/.%2fadmin", "/open/%2e%2e/v1/admin", "/open/..%2Fv1/admin",
@@ -314,7 +306,10 @@ def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     other_key = {"Provider": "consul", "Config": {"PrivateKey": pem.decode()}}
     mesh.api("PUT", "/v1/connect/ca/configuration", other_key)
-    wait(lambda: status_on(connection) != 200 or len(serial_numbers() - before) >= 2)
+    until(
+        lambda: status_on(connection) != 200 or len(serial_numbers() - before) >= 2,
+        not_yet=(OSError,),
+    )
     assert status_on(connection) == status(port) == 200
 
 
@@ -338,15 +333,15 @@ def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(
         found = mesh.api("GET", "/stats?format=json&filter=fail_verify_san", envoy="web")
         return any(counter.get("value") for counter in found["stats"])
 
-    wait(has_refused)
+    until(has_refused, not_yet=(OSError,))
 
 
 def test_an_upstream_follows_a_prepared_query_that_is_created_later(mesh: Mesh) -> None:
     mesh.start("db")
     port = mesh.caller("web", "nearest", DestinationType="prepared_query")
-    wait(lambda: "proxy web-proxy connected" in mesh.log())
+    until(lambda: "proxy web-proxy connected" in mesh.log())
     mesh.api("POST", "/v1/query", {"Name": "nearest", "Service": {"Service": "db"}})
-    wait(lambda: status(port) == 200)
+    until(lambda: status(port) == 200)
 
 
 def test_an_exposed_path_needs_no_certificate_and_a_wrong_setting_spoils_nothing_else(
@@ -355,7 +350,7 @@ def test_an_exposed_path_needs_no_certificate_and_a_wrong_setting_spoils_nothing
     port = free_port()
     path = {"Path": "/health", "ListenerPort": port, "LocalPathPort": mesh.application_port}
     mesh.start("db", Expose={"Paths": [path]}, Config={"envoy_public_listener_json": "{"})
-    wait(lambda: status(port, "/health") == 200)
+    until(lambda: status(port, "/health") == 200)
     assert status(port, "/other") == 404
     assert "public_listener is left out: correct envoy_public_listener_json" in mesh.log()
 
@@ -387,10 +382,10 @@ def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -
         "db",
         Config={"envoy_listener_json": listener(local), "envoy_cluster_json": cluster(public)},
     )
-    wait(lambda: status(local) == 200)
+    until(lambda: status(local) == 200)
     assert status(public) == 0
     mesh.intend("web", "db", "deny")
-    wait(lambda: status(local) == 0)
+    until(lambda: status(local) == 0)
 
 
 def test_the_default_intention_policy_denies_without_acls(tmp_path: Path) -> None:
@@ -399,9 +394,9 @@ def test_the_default_intention_policy_denies_without_acls(tmp_path: Path) -> Non
         intention = mesh.intend("web", "db", "allow")
         mesh.start("db")
         port = mesh.caller("web", "db")
-        wait(lambda: status(port) == 200)
+        until(lambda: status(port) == 200)
         mesh.api("DELETE", f"/v1/connect/intentions/{intention}")
-        wait(lambda: all(status(port) != 200 for _ in range(10)))
+        until(lambda: all(status(port) != 200 for _ in range(10)))
 
 
 class Ipv6Server(ThreadingHTTPServer):
@@ -417,7 +412,7 @@ def test_on_an_agent_with_ipv6_the_default_addresses_are_of_both_families(tmp_pa
         stack.callback(application.shutdown)
         mesh.application_port = application.server_port
         port = mesh.caller("web", "web")
-        wait(lambda: status(port, "/") == 200)
+        until(lambda: status(port, "/") == 200)
         with closing(Connection("::1", port, timeout=WAIT_TIMEOUT_S)) as connection:
             connection.request("GET", "/")
             assert connection.getresponse().status == 200

@@ -28,6 +28,7 @@ from tests.interop.test_envoy_branch_callers import (
 )
 from tests.support.extension_entries import authz, lua
 from tests.support.forged_names import CertificateNames, forged_names, honest_names
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 PAYMENTS = uri_of("dc1", "payments")
@@ -105,7 +106,7 @@ async def test_a_second_identity_reaches_no_authorizer_script_or_application(
                 routes += [(peer, (sni("api", "evil"), to, ())) for to in ("api", "gateway")]
             for (authority, own), route in routes:
                 for names in honest_names(own):
-                    await cluster.until(partial(echoed, cluster, issue(authority, names), *route))
+                    await eventually(partial(echoed, cluster, issue(authority, names), *route))
                 if not is_gateway and "gateway" not in route:
                     assert callees.checks[-1].source.principal == own
                 callees.checks.clear()
@@ -137,7 +138,7 @@ async def test_the_access_log_marks_a_call_with_two_identities_as_denied(
         cluster = centre.cluster
         centre.intend(TILLS)
         shop = centre.branches["shop1"]
-        await cluster.until(partial(echoed, cluster, shop.issue(TILL), DB, "db", HINTS))
+        await eventually(partial(echoed, cluster, shop.issue(TILL), DB, "db", HINTS))
         assert not await echoed(cluster, shop.issue(PAYMENTS, TILL), DB, "db", HINTS)
-        await cluster.until(partial(is_logged, f"{TILL} -"))
-        await cluster.until(partial(is_logged, f"{PAYMENTS},{TILL} rbac_access_denied"))
+        await eventually(partial(is_logged, f"{TILL} -"))
+        await eventually(partial(is_logged, f"{PAYMENTS},{TILL} rbac_access_denied"))

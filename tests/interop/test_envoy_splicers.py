@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -23,7 +24,7 @@ from proconsul.mesh.envoy.gateway_routes import CHECK_S_MAX
 from proconsul.mesh.envoy.link_checks import IDLE_INTERVAL_S
 from proconsul.mesh.splicer import protocol
 from proconsul.mesh.splicer_plan import RELAYED_PORT, SERVICES_PORT
-from tests.interop.envoy_support import Client, connect, eventually
+from tests.interop.envoy_support import Client, connect
 from tests.interop.tunnel_support import (
     HOST,
     Gateway,
@@ -34,6 +35,7 @@ from tests.interop.tunnel_support import (
     works,
 )
 from tests.support.simulation.envoy import MARK
+from tests.support.waiting import eventually, until
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
 HELLO = client_hello(service_in("shop"))
@@ -89,7 +91,7 @@ async def download_slowly(sites: Sites, size: int) -> int:
 
 async def has_spares(relay: Gateway, sessions: int = 1) -> None:
     """Waits for the control connection and the four spares of each session."""
-    await eventually(lambda: relay.tap.spares >= 5 * sessions, "spares")
+    await eventually(lambda: relay.tap.spares >= 5 * sessions, "spares", interval_s=0.01)
 
 
 async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> bytes:
@@ -290,8 +292,12 @@ async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None
     logged = hub.envoy.log.read_text()
     failed = await hub.count("health_check.failure")
     assert await sites.attempt(hub, "shop") is None
-    while await hub.count("health_check.failure") < failed + 4:  # noqa: ASYNC110 - no event
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: hub.count("health_check.failure"),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=lambda count: count >= failed + 4,
+    )
     assert hub.envoy.log.read_text() == logged
 
 

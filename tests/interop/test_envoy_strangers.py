@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, GatewayAdmission, banner_node_at
@@ -35,10 +36,10 @@ from tests.interop.test_envoy_calls_peers import (
     local_gateway,
     on_loopback,
     one_machine,
-    until,
 )
 from tests.support.imports_support import EXPOSING, LOCAL_DB
 from tests.support.proxy_support import sidecar_row
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 INSIDER = "127.9.0.1"
@@ -56,7 +57,9 @@ async def test_a_wan_address_inside_our_network_is_of_no_use_to_a_stranger(tmp_p
         nodes = "s1", BANNER_NODE, banner_node_at(*inside[0])
         names = REMOTE_DB, REMOTE_SERVERS, *(f"{node}.{REMOTE_SERVERS}" for node in nodes)
         for name in names:
-            await until("inside", partial(greeting, gateway.port, name, INSIDER))
+            await eventually(
+                partial(greeting, gateway.port, name, INSIDER), accept=equals("inside")
+            )
             accepted = machine.accepted
             for spelling in (name, name.upper(), f"a.{name}"):
                 assert not await greeting(gateway.port, spelling)
@@ -68,7 +71,7 @@ async def test_a_wan_address_inside_our_network_is_of_no_use_to_a_stranger(tmp_p
         handshake = Handshake(address, REMOTE_DB, OURS.root, leaves_datacenter=True)
         assert (await shake_hands(handshake))[0] is Reach.REFUSED
         machine.cluster.run_servers(HOST)
-        await until("inside", partial(greeting, gateway.port, REMOTE_SERVERS))
+        await eventually(partial(greeting, gateway.port, REMOTE_SERVERS), accept=equals("inside"))
         assert not await is_refused(address, GatewayAdmission.SERVERS, deadline)
 
 
@@ -79,7 +82,9 @@ async def test_a_relay_leads_a_stranger_only_to_addresses_with_a_banner(tmp_path
         federate = partial(machine.cluster.federate, next_hops={"dc2": ("dc2",)}, is_relay=True)
         federate(real)
         await machine.run(gateway)
-        await until("gateway ready", partial(greeting, gateway.port, REMOTE_SERVERS))
+        await eventually(
+            partial(greeting, gateway.port, REMOTE_SERVERS), accept=equals("gateway ready")
+        )
         federate(real, (HOST, await machine.listen("220 mail gateway ESMTP")))
         for _ in range(20):
             assert await greeting(gateway.port, f"s1.{REMOTE_SERVERS}") == "gateway ready"
@@ -109,7 +114,7 @@ async def run_proxy(machine: Machine, kind: str, application: int, folder: Path)
         servers.set(f"{methods.CONFIG_ENTRY_GET} proxy", response)
     await machine.run(proxy)
     callers = Callers(folder, {"gateway": port})
-    await callers.until(partial(callers.hears, OURS.leaf("web"), LOCAL_DB))
+    await eventually(partial(callers.hears, OURS.leaf("web"), LOCAL_DB))
     return callers
 
 
@@ -176,7 +181,7 @@ async def test_handshakes_fail_while_the_application_does_not_listen_and_no_conn
 
         old = await call()
         server.close()
-        await callers.until(reach, Reach.CLOSED)
+        await eventually(reach, accept=equals(Reach.CLOSED))
         stack.callback((await asyncio.start_server(echo, HOST, port)).close)
         new = await call()
         await asyncio.sleep(2)  # longer than the agent polls and Envoy drains

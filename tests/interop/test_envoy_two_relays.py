@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import signal
 from collections.abc import AsyncIterator
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.federation.gateway_banner import client_hello
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.routes import next_hop
@@ -30,6 +32,7 @@ from tests.interop.envoy_support import (
 )
 from tests.support.relay_support import LOOPBACK, gateway_snapshot
 from tests.support.simulation.envoy import MARK
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(120)]
 NAMES = ("s.server.z.consul", "web.default.z.internal.t.consul")
@@ -54,8 +57,12 @@ class Square:
     async def takes(self, relay: str) -> None:
         """Waits until this is the last relay on the route from a to z."""
         clock = asyncio.get_running_loop().time
-        while await next_hop(self.entrance, "z", "consul", TWO, clock() + 2) != relay:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(
+            lambda: next_hop(self.entrance, "z", "consul", TWO, clock() + 2),
+            timeout_s=math.inf,
+            interval_s=0.05,
+            accept=equals(relay),
+        )
 
     async def calls(self) -> list[Client]:
         context = self.backend.client_context
@@ -150,8 +157,12 @@ async def test_a_spoke_leaves_a_frozen_relay(square: Square) -> None:
     await square.takes("p")
     square.envoys["p"].process.send_signal(signal.SIGSTOP)
     await square.takes("q")
-    while await square.count("a", "checked.*membership_healthy"):  # noqa: ASYNC110
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: square.count("a", "checked.*membership_healthy"),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=equals(0),
+    )
     await finish(await square.calls())
 
 
@@ -160,8 +171,12 @@ async def test_failed_checks_close_no_connection_that_has_no_other_route(square:
     square.configure("apqz", ONE)
     clients = await square.calls()
     square.envoys["z"].process.send_signal(signal.SIGSTOP)
-    while await square.count("p", "transit.*z.*membership_healthy"):  # noqa: ASYNC110
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: square.count("p", "transit.*z.*membership_healthy"),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=equals(0),
+    )
     square.envoys["z"].process.send_signal(signal.SIGCONT)
     await finish(clients)
 
@@ -171,12 +186,17 @@ async def test_failed_checks_close_no_connection_through_the_last_relay(square: 
     square.configure("aqz", TWO)
     await square.takes("q")
     healthy = "relays.(checked|last).*membership_healthy"
-    while await square.count("a", healthy) != len(NAMES):  # noqa: ASYNC110
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: square.count("a", healthy),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=equals(len(NAMES)),
+    )
     clients = await square.calls()
     square.envoys["q"].process.send_signal(signal.SIGSTOP)
-    while await square.count("a", healthy):  # noqa: ASYNC110
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: square.count("a", healthy), timeout_s=math.inf, interval_s=0.2, accept=equals(0)
+    )
     square.envoys["q"].process.send_signal(signal.SIGCONT)
     await finish(clients)
 
@@ -186,8 +206,12 @@ async def test_no_call_fails_when_the_relays_change_places(square: Square) -> No
     square.configure("apqz", TWO)
     for envoy in square.envoys.values():
         await envoy.ready()
-    while await square.count("a", "checked.*membership_healthy") < len(NAMES):  # noqa: ASYNC110
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: square.count("a", "checked.*membership_healthy"),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=lambda count: count >= len(NAMES),
+    )
     clients = await square.calls()
     for topology in (Topology(3, ("q", "p"), TWO.spokes), TWO):
         square.configure("apqz", topology)

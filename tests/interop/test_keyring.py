@@ -107,7 +107,7 @@ def test_keys_are_rotated_from_both_sides(federation: Federation) -> None:
     ours.put("/v1/event/fire/after", "x")
     theirs.put("/v1/event/fire/after", "x")
     for agent in federation:
-        until(lambda agent=agent: agent.get("/v1/event/list?name=after"))  # type: ignore[misc]
+        until(lambda agent=agent: agent.get("/v1/event/list?name=after"))
     _the_file_wins_over_the_configured_key(federation)
     _all_report_a_refusal(federation)
 

@@ -20,6 +20,6 @@ def test_a_moved_client_takes_over_its_node_with_the_new_id_and_address(tmp_path
         returned = agents.client(OURS, "returned", server, node_name="c1", service={"name": "web"})
         node_id = until(lambda: returned.get("/v1/agent/self"))["Config"]["NodeID"]
         # Less than the 30 s after which memberlist gives away the name of a dead member.
-        (row,) = until(lambda: server.get("/v1/health/service/web?passing"), 25)
+        (row,) = until(lambda: server.get("/v1/health/service/web?passing"), timeout_s=25)
         assert (row["Node"]["ID"], row["Node"]["Address"]) == (node_id, returned.address)
         assert server.members()["c1"] == 1

@@ -102,8 +102,8 @@ def test_watches_report_the_same(both: tuple[AgentProcess, AgentProcess]) -> Non
         agent.put("/v1/kv/w/a", "x")
         agent.put("/v1/event/fire/ev", "p")
     for agent in both:
-        until(lambda agent=agent: agent.get("/v1/event/list?name=ev"))  # type: ignore[misc]
-        until(lambda agent=agent: agent.get("/v1/catalog/service/web"))  # type: ignore[misc]
+        until(lambda agent=agent: agent.get("/v1/event/list?name=ev"))
+        until(lambda agent=agent: agent.get("/v1/catalog/service/web"))
 
     def plain(result: tuple[int, str, str]) -> tuple[int, str, str]:
         status, out, err = result
@@ -126,7 +126,7 @@ def test_both_commands_contend_for_locks(
         with ThreadPoolExecutor(2) as beside:
             held = [beside.submit(agent.cli, holder, *lock, hold) for _ in range(int(limit))]
             try:
-                until(lambda agent=agent, p=prefix: holders(agent, p) == int(limit))  # type: ignore[misc]
+                until(lambda agent=agent, p=prefix: holders(agent, p) == int(limit))
                 refused = agent.cli(waiter, "lock", "-timeout=300ms", *lock[1:], "echo no")
             finally:
                 free.touch()

@@ -117,7 +117,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProces
         for agent in pair:
             _fill(agent)
         for agent in pair:
-            until(lambda agent=agent: len(agent.get("/v1/coordinate/nodes")) == 4)  # type: ignore[misc]
+            until(lambda agent=agent: len(agent.get("/v1/coordinate/nodes")) == 4)
         yield pair
 
 

@@ -126,7 +126,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Secured]]:
         ]
         for server in pair:
             until(server.ready)
-            until(lambda server=server: server.fill() is None)  # type: ignore[misc]
+            until(lambda server=server: server.fill() is None)
         yield pair
     finally:
         agents.close()

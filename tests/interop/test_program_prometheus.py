@@ -102,9 +102,11 @@ def test_300_services_are_watched_over_a_few_connections(tmp_path: Path) -> None
             "refresh_interval": "1s",
         }
         with prometheus(peers.prometheus_with_http2(), agent, discovery, tmp_path) as targets:
-            until(lambda: len(targets()) == 300, step=0.5)
+            until(lambda: len(targets()) == 300, interval_s=0.5)
             register(299, 81)
-            until(lambda: "127.0.0.9:81" in str(targets()), step=0.5)
+            until(lambda: "127.0.0.9:81" in str(targets()), interval_s=0.5)
             sockets = ["ss", "-Htn", "state", "established", "src", discovery["server"]]
-            until(lambda: 0 < len(subprocess.check_output(sockets).splitlines()) <= 3, step=0.5)
+            until(
+                lambda: 0 < len(subprocess.check_output(sockets).splitlines()) <= 3, interval_s=0.5
+            )
             assert "Error refreshing" not in (tmp_path / "log").read_text()

@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 import uuid
@@ -24,6 +23,7 @@ from typing import BinaryIO
 import pytest
 
 from proconsul.dev.ports import free_ports
+from proconsul.dev.waiting import until
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import PushStream
 from proconsul.raft.applier import Replace
@@ -32,6 +32,7 @@ from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
+from tests.support.waiting import eventually
 
 CONSUL = Path(
     os.environ.get(
@@ -139,12 +140,6 @@ async def _open(server_id: str | None, address: str, deadline: float) -> PushStr
     return stream
 
 
-async def _until(condition: Callable[[], object], seconds: float = 60.0) -> None:
-    async with asyncio.timeout(seconds):
-        while not await asyncio.to_thread(condition):  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.05)
-
-
 def _node(path: Path, server_id: str, address: str, fsm: Recorder, timeout_s: float) -> RaftNode:
     return RaftNode(
         NodeConfig(server_id, address, Config(timeout_s, timeout_s, timeout_s / 2)),
@@ -158,10 +153,7 @@ def _node(path: Path, server_id: str, address: str, fsm: Recorder, timeout_s: fl
 def _bootstrap(consul: Consul) -> None:
     """A first life alone, with something in the store."""
     with consul.running("-bootstrap"):
-        deadline = time.monotonic() + 60
-        while not consul.put("/v1/kv/before", b"alone"):
-            assert time.monotonic() < deadline, "real Consul did not come up"
-            time.sleep(0.05)
+        until(lambda: consul.put("/v1/kv/before", b"alone"), timeout_s=60, accept=bool)
 
 
 async def test_one_quorum_with_a_real_server(tmp_path: Path) -> None:
@@ -190,14 +182,18 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
     await node.start()
     with consul.running(raft_multiplier=3):
         # The real server leads: it needs our vote, and sends us its snapshot, then entries.
-        await _until(lambda: consul.get("/v1/status/leader") not in (None, b'""'))
+        await eventually(
+            partial(asyncio.to_thread, lambda: consul.get("/v1/status/leader") not in (None, b'""'))
+        )
         # Only its snapshot says which server has the address that it calls itself by.
-        await _until(lambda: node.leader == (consul.id, consul.address))
-        await _until(lambda: b"alone" in fsm.restored)
+        await eventually(lambda: node.leader == (consul.id, consul.address))
+        await eventually(lambda: b"alone" in fsm.restored)
         for i in range(30):
-            await _until(partial(consul.put, f"/v1/kv/k{i}", b"theirs"))
+            await eventually(
+                partial(asyncio.to_thread, partial(consul.put, f"/v1/kv/k{i}", b"theirs"))
+            )
         assert await asyncio.to_thread(consul.get, "/v1/kv/k29?raw&consistent") == b"theirs"
-        await _until(lambda: any(b"k29" in command for command in fsm.commands))
+        await eventually(lambda: any(b"k29" in command for command in fsm.commands))
         template = next(command for command in fsm.commands if b"k29" in command)
         assert template[0] == KVS
         assert int(node.stats()["last_snapshot_index"]) > 0
@@ -209,20 +205,24 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
     fsm = Recorder()
     node = _node(tmp_path, our_id, ours, fsm, timeout_s=4.0)
     with consul.running(raft_multiplier=10):
-        await _until(lambda: consul.get("/v1/status/leader") is not None)
+        await eventually(
+            partial(asyncio.to_thread, lambda: consul.get("/v1/status/leader") is not None)
+        )
         await node.start()
         loop = asyncio.get_running_loop()
-        await _until(lambda: node.is_leader)
+        await eventually(lambda: node.is_leader)
         await node.barrier(loop.time() + 60)
         await node.verify_leader(loop.time() + 60)
         key = template.replace(b"k29", b"our").replace(b"theirs", b"mine!!")
         await asyncio.gather(*(node.apply(key, loop.time() + 60) for _ in range(200)))
-        await _until(lambda: consul.get("/v1/kv/our?raw&stale") == b"mine!!")
+        await eventually(
+            partial(asyncio.to_thread, lambda: consul.get("/v1/kv/our?raw&stale") == b"mine!!")
+        )
         leader = await asyncio.to_thread(consul.get, "/v1/status/leader")
         assert json.loads(leader or b"null") == ours
         # Hand-over: the real server understands TimeoutNow.
         await node.leadership_transfer(loop.time() + 60, consul.id)
-        await _until(lambda: node.leader == (consul.id, consul.address))
-        await _until(partial(consul.put, "/v1/kv/again", b"theirs"))
+        await eventually(lambda: node.leader == (consul.id, consul.address))
+        await eventually(partial(asyncio.to_thread, partial(consul.put, "/v1/kv/again", b"theirs")))
         await node.aclose()
     await listener.aclose()

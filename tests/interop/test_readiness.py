@@ -59,8 +59,8 @@ def _starts_in_time(agent: AgentProcess) -> bool:
     agent.stop()
     (agent.path / "log").write_text("")
     agent.start()
-    until(lambda: agent.request("GET", "/v1/agent/checks"), step=0.002)
-    until(lambda: "agent running!" in agent.log(), step=0.002)
+    until(lambda: agent.request("GET", "/v1/agent/checks"), interval_s=0.002)
+    until(lambda: "agent running!" in agent.log(), interval_s=0.002)
     return GAVE_UP not in agent.log()
 
 

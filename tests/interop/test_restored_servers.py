@@ -178,7 +178,7 @@ class Datacenter:
             return True
 
         started = time.monotonic()
-        until(is_current, 45)
+        until(is_current, timeout_s=45)
         return time.monotonic() - started
 
     def save_and_move_on(self) -> bytes:
@@ -234,7 +234,7 @@ def test_a_client_that_met_the_empty_server_is_current_within_seconds(
     server.stop()
     until(lambda: "removing server" in client.log())
     datacenter.start_empty_server()
-    until(lambda: "client" in server.members(), CURRENT_S)
+    until(lambda: "client" in server.members(), timeout_s=CURRENT_S)
     until(lambda: not {"roots", "ACLs"} & set(datacenter.stale(1, allows=False)))
     server.put("/v1/snapshot", backup)
     datacenter.write(2, allows=True)

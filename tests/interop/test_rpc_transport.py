@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -32,6 +31,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import RemoteError
 from tests.support.blocking import run_blocking
 from tests.support.certs import CertificateFiles, TestAuthority
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
@@ -82,18 +82,15 @@ def peer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Peer]:
 
 
 async def _leading(to: Destination, files: CertificateFiles) -> None:
-    give_up = time.monotonic() + 30
-    pool = ConnectionPool(DirectDialer(_contexts(files)), Metrics())
-    leader = b""
-    while len(leader) < 5:
-        assert time.monotonic() < give_up, "Consul did not come up"
-        try:
-            deadline = asyncio.get_running_loop().time() + 1
-            leader = await pool.rpc(to, "Status.Leader", b"\x80", deadline)
-        except Exception:  # noqa: BLE001 - not listening yet, whatever way that shows
-            leader = b""
-        await asyncio.sleep(0.1)
-    await pool.aclose()
+    async with aclosing(ConnectionPool(DirectDialer(_contexts(files)), Metrics())) as pool:
+        await until(
+            lambda: pool.rpc(to, "Status.Leader", b"\x80", _soon(1)),
+            "Consul has a leader",
+            timeout_s=30,
+            interval_s=0.1,
+            accept=lambda leader: len(leader) >= 5,
+            not_yet=(Exception,),
+        )
 
 
 def _contexts(files: CertificateFiles) -> TlsContexts:

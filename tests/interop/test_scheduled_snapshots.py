@@ -38,7 +38,7 @@ def test_a_lost_datacenter_is_restored_from_s3(
             s3.client.put_object(Bucket=BUCKET, Key=key, Body=b"x")
 
         reload(old, aws_storage=s3.settings | {"secret_access_key": f"wrong-{SECRET}"})
-        until(lambda: report(old)["Failures"], step=0.2)
+        until(lambda: report(old)["Failures"], interval_s=0.2)
         status, _, problem = cli(old, OURS, "snapshot", "status")
         assert (status, "Set valid keys" in problem) == (1, True), problem
         metrics = call(old, "GET", "/v1/agent/metrics?format=prometheus")[2]
@@ -48,7 +48,7 @@ def test_a_lost_datacenter_is_restored_from_s3(
         reload(old, aws_storage=s3.settings, snapshot={"interval": "1s", "retain": 2})
         first = next_good(old)
         oldest = first["Location"].split("/", 3)[3]
-        until(lambda: keep_changing(old) and oldest not in s3.objects(), step=0.2)
+        until(lambda: keep_changing(old) and oldest not in s3.objects(), interval_s=0.2)
         shown = problem + old.log() + call(old, "GET", "/v1/agent/self")[2]
         assert not [text for text in (KEY_ID, SECRET) if text in shown]
         old.stop()
@@ -73,7 +73,7 @@ def test_a_lost_datacenter_is_restored_from_s3(
         status, _, warning = cli(new, OURS, "snapshot", "status")
         assert (status, "unencrypted while new leads" in warning) == (0, True), warning
         reload(new, snapshot={"retain": 1, "encrypt_to": [PUBLIC_KEY]})
-        until(lambda: report(new)["LastProtection"]["EncryptedTo"], step=0.2)
+        until(lambda: report(new)["LastProtection"]["EncryptedTo"], interval_s=0.2)
         encrypted = report(new)["Last"]["Location"]
         stored = s3.client.get_object(Bucket=BUCKET, Key=encrypted.split("/", 3)[3])["Body"].read()
         assert stored.startswith(b"age-encryption.org/v1")

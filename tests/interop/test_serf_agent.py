@@ -9,7 +9,8 @@ import pytest
 
 from proconsul.gossip.core.serf import MemberStatus, QueryParams, UserEvent
 from proconsul.gossip.targets import JoinError
-from tests.interop.gossip_support import Ours, SerfAgent, eventually
+from tests.interop.gossip_support import Ours, SerfAgent
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 ALIVE = MemberStatus.ALIVE

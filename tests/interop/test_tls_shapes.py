@@ -159,7 +159,10 @@ class Program:
             "/v1/agent/check/register",
             {"Name": name, "Interval": "1s", "Status": "passing", "Timeout": "30s", **how},
         )
-        until(lambda: self.server.get("/v1/agent/checks")[name]["Status"] == "critical", step=0.1)
+        until(
+            lambda: self.server.get("/v1/agent/checks")[name]["Status"] == "critical",
+            interval_s=0.1,
+        )
         self.server.put(f"/v1/agent/check/deregister/{name}")
 
     def _vault(self, port: int) -> None:

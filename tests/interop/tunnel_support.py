@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 import socket
@@ -12,10 +13,12 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from ctypes import addressof, create_string_buffer
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.waiting import equals
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.mesh.ca.anchors import Cutoffs
@@ -47,6 +50,7 @@ from tests.interop.envoy_support import (
 )
 from tests.support.control_plane import ControlPlane
 from tests.support.mesh_signers import Signer
+from tests.support.waiting import until
 
 HOST = "127.0.0.1"
 DOMAIN = "t.consul"
@@ -143,8 +147,12 @@ class Gateway:
     async def has_settled(self, datacenter: str) -> None:
         """Waits until Envoy has the routes to a new datacenter, and has closed all that the change ends."""
         await self.envoy.shows("/stats?filter=^tcp.mesh_gateway", f".{datacenter}.internal.")
-        while await self.count("manager.*(warming|draining)"):  # noqa: ASYNC110 - no event
-            await asyncio.sleep(0.1)
+        await until(
+            lambda: self.count("manager.*(warming|draining)"),
+            timeout_s=math.inf,
+            interval_s=0.1,
+            accept=equals(0),
+        )
 
     async def count(self, pattern: str) -> int:
         """Returns the sum of the statistics whose names contain the pattern."""
@@ -269,10 +277,7 @@ class Sites:
 
     async def call(self, through: Gateway, to: str, timeout_s: float = 40) -> Client:
         """Waits until the service in a datacenter accepts a connection."""
-        async with asyncio.timeout(timeout_s):
-            while (client := await self.attempt(through, to, 3)) is None:  # noqa: ASYNC110 - no event
-                await asyncio.sleep(0.1)
-        return client
+        return await until(partial(self.attempt, through, to, 3), f"a call to {to}", timeout_s, 0.1)
 
     def hostile_context(self, leaf: IssuedCert | None) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

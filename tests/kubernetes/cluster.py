@@ -13,19 +13,18 @@ import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Any
 
 from proconsul.dev import netns
 from proconsul.dev.process import Process
 from proconsul.dev.spec import WorldError
-from proconsul.dev.waiting import Missing, until
+from proconsul.dev.waiting import until
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes import kube_api, pods
 from tests.kubernetes.kube_api import KubeApi, Object, has_condition
 from tests.support.certs import TestAuthority
-
-T = TypeVar("T")
 
 TIMEOUT_S = 600
 NODE_NAME = "node1"
@@ -45,16 +44,10 @@ def given(name: str) -> Path:
     return Path(os.environ[f"PROCONSUL_{name}"])
 
 
-def eventually(check: Callable[[], T], timeout_s: float = 180) -> T:
-    """Repeats `check` until its assertions hold and its commands succeed. Raises WorldError."""
-
-    def condition() -> T:
-        try:
-            return check()
-        except (AssertionError, LookupError, WorldError) as error:
-            raise Missing(str(error)) from error
-
-    return until(condition, check.__name__, timeout_s, interval_s=2)
+eventually: Callable[..., Any] = partial(
+    until, timeout_s=180, interval_s=2, not_yet=(OSError, AssertionError, LookupError, WorldError)
+)
+"""Repeats a function until its assertions hold and its commands succeed."""
 
 
 class Cluster:
@@ -80,7 +73,7 @@ class Cluster:
                     process.start()
                 stack.callback(process.kill)
                 if name == "kube-apiserver":
-                    eventually(lambda: self.kubectl("get", "--raw", "/readyz"), TIMEOUT_S)
+                    eventually(lambda: self.kubectl("get", "--raw", "/readyz"), timeout_s=TIMEOUT_S)
             eventually(lambda: self.api.get("/api/v1/namespaces/default/serviceaccounts/default"))
             yield self
 
@@ -125,7 +118,7 @@ class Cluster:
                     for count in ("replicas", "updatedReplicas", "readyReplicas"):
                         assert status.get(count, 0) == item["spec"]["replicas"], problem
 
-        eventually(all_replicas_are_current_and_ready, TIMEOUT_S)
+        eventually(all_replicas_are_current_and_ready, timeout_s=TIMEOUT_S)
 
     def run(self, *argv: str, text: str = "") -> str:
         """Runs a program as the cluster's administrator. Raises WorldError if it fails."""

@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -167,17 +168,10 @@ class RawPeer:
     async def handshake(self) -> PushStream:
         """Waits for the port, which opens after the first token."""
         deadline = asyncio.get_running_loop().time() + 30
-        async with asyncio.timeout_at(deadline):
-            while True:
-                try:
-                    plain = await tcp.connect(self.address, deadline)
-                except tcp.ConnectError:
-                    await asyncio.sleep(0.01)
-                else:
-                    name = self.token.server_name
-                    return await client_handshake(
-                        plain, self.tls(), deadline=deadline, server_name=name
-                    )
+        connect = partial(tcp.connect, self.address, deadline)
+        plain = await until(connect, "the port opens", 30, 0.01, not_yet=(tcp.ConnectError,))
+        name = self.token.server_name
+        return await client_handshake(plain, self.tls(), deadline=deadline, server_name=name)
 
     async def unary(self, path: str, request: bytes = b"") -> bytes:
         async with GrpcClient(await self.handshake(), "peer") as client:

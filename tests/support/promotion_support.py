@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.app.server import Server
+from proconsul.dev.waiting import equals
 from proconsul.domain.federation.promotion import PromotionPlan
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.federation.primary.promotion.conflicts import saved
@@ -110,10 +111,7 @@ class Federation:
 
     async def agree_on(self, primary: str, *names: str) -> None:
         """Waits until these datacenters, or all, follow the primary and have copied everything."""
-        try:
-            await until(lambda: not self._problems(primary, names))
-        except TimeoutError:
-            raise AssertionError(self._problems(primary, names)) from None
+        await until(lambda: self._problems(primary, names), accept=equals([]))
 
     def _problems(self, primary: str, names: tuple[str, ...]) -> list[tuple[str, str]]:
         found = []

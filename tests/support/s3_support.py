@@ -75,8 +75,8 @@ def s3_server(path: Path) -> Iterator[S3Server]:
         closing(client),
     ):
         try:
-            until(lambda: attempt(client.create_bucket), step=0.2)
-            until(lambda: attempt(client.put_object, Key="first", Body=b"x"), step=0.2)
+            until(lambda: attempt(client.create_bucket), interval_s=0.2)
+            until(lambda: attempt(client.put_object, Key="first", Body=b"x"), interval_s=0.2)
             yield S3Server(process, client, settings)
         finally:
             process.kill()

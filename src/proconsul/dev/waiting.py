@@ -1,9 +1,15 @@
-"""Waits until a condition holds. It polls with a deadline, and reports what is missing."""
+"""The one way to wait for a condition: poll until a deadline, then report what was last seen.
+
+Wait only for something that must happen. A check that something never happens is asserted once, since a
+retry would hide the violation.
+"""
 
 from __future__ import annotations
 
+import linecache
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 from proconsul.dev.spec import WorldError
@@ -18,22 +24,66 @@ class Missing(Exception):
     """A condition that does not hold yet raises this. The text says what is missing."""
 
 
+class WaitTimeoutError(WorldError):
+    """A condition did not hold in time. `seen` is its last result, or the exception that it raised."""
+
+    def __init__(self, condition: object, what: str, timeout_s: float, seen: object) -> None:
+        if isinstance(seen, Missing | OSError):
+            last = f"missing: {str(seen) or type(seen).__name__}"
+        elif isinstance(seen, Exception):
+            last = f"last error: {type(seen).__name__}: {seen}"
+        else:
+            last = f"last result: {seen!r}"
+        super().__init__(f"{what or _describe(condition)}: not within {timeout_s:g} s; {last}")
+        self.__cause__ = seen if isinstance(seen, Exception) else None
+
+
 def until(
     condition: Callable[[], T],
-    what: str,
+    what: str = "",
     timeout_s: float = WAIT_TIMEOUT_S,
     interval_s: float = 0.05,
+    *,
+    accept: Callable[[T], object] = lambda _: True,
+    not_yet: tuple[type[Exception], ...] = (OSError,),
 ) -> T:
-    """Returns the result of `condition` as soon as it raises neither Missing nor OSError.
+    """Calls `condition` until it holds, and returns its result. Raises WaitTimeoutError.
 
-    Raises WorldError with the last reason when `timeout_s` is over.
+        the condition                           the wait
+        returns a result that `accept` takes    ends with that result
+        returns another result                  goes on
+        raises Missing, or one of `not_yet`     goes on
+        raises anything else                    fails immediately
+
+    By default every result is accepted, even False. So a predicate needs `accept=bool`. The condition is
+    called at least once, and a call is never interrupted. Without `what`, the error names the condition.
     """
+    tolerated: tuple[type[Exception], ...] = (Missing, *not_yet)
     deadline = time.monotonic() + timeout_s
     while True:
+        seen: object = None
         try:
-            return condition()
-        except (Missing, OSError) as error:
-            missing = str(error) or type(error).__name__
+            seen = result = condition()
+        except tolerated as error:
+            seen = error
+        else:
+            if accept(result):
+                return result
         if time.monotonic() >= deadline:
-            raise WorldError(f"{what}: not within {timeout_s:g} s; missing: {missing}")
+            raise WaitTimeoutError(condition, what, timeout_s, seen)
         time.sleep(interval_s)
+
+
+def equals(wanted: object) -> Callable[[object], bool]:
+    """Returns an `accept` for one value. Unlike a comparison in the condition, it lets the error show it."""
+    return lambda found: found == wanted
+
+
+def _describe(condition: object) -> str:
+    """Returns the name of a function, or the first line of a lambda's source."""
+    if isinstance(condition, partial):
+        return _describe(condition.func)
+    name: str = getattr(condition, "__name__", repr(condition))
+    if name == "<lambda>" and (code := getattr(condition, "__code__", None)):
+        return linecache.getline(code.co_filename, code.co_firstlineno).strip() or name
+    return name

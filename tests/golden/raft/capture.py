@@ -29,6 +29,7 @@ from typing import Any
 
 import msgpack
 
+from proconsul.dev.waiting import until
 from tests.golden.raft.drive import drive
 
 HERE = Path(__file__).parent
@@ -186,14 +187,6 @@ class Consul:
             return False
 
 
-def _until(check: Any, seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not check():
-        if time.monotonic() > deadline:
-            raise SystemExit("it does not happen")
-        time.sleep(0.1)
-
-
 def _peers(leader: Consul, other: Consul) -> None:
     """Only who has a log takes this file; the other one learns from the leader."""
     (leader.path / "data/raft/peers.json").write_text(
@@ -267,20 +260,28 @@ def main(binary: str) -> None:
         one, two = (Consul(binary, path, name, tape) for name in ("one", "two"))
         try:
             one.start(bootstrap=True)
-            _until(one.leads)
-            _until(
+            until(one.leads, timeout_s=60, accept=bool, not_yet=())
+            until(
                 lambda: (
                     b"MinQuorum"
                     in one.send_request("GET", "/v1/operator/autopilot/configuration")[1]
-                )
+                ),
+                timeout_s=60,
+                accept=bool,
+                not_yet=(),
             )
-            _until(lambda: b"Active" in one.send_request("GET", "/v1/connect/ca/roots")[1])
+            until(
+                lambda: b"Active" in one.send_request("GET", "/v1/connect/ca/roots")[1],
+                timeout_s=60,
+                accept=bool,
+                not_yet=(),
+            )
             one.stop()
             _peers(one, two)
             one.start()
             two.start(performance={"raft_multiplier": 10})
-            _until(one.leads)
-            _until(lambda: tape.snapshots)
+            until(one.leads, timeout_s=60, accept=bool, not_yet=())
+            until(lambda: tape.snapshots, timeout_s=60, accept=bool, not_yet=())
             drive(one)
             _, archive = one.send_request("GET", "/v1/snapshot")
             with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
@@ -308,7 +309,7 @@ def _other_messages(one: Consul, two: Consul) -> None:
     subprocess.run(["rm", "-rf", str(data)], check=True)
     one.start(raft_snapshot_threshold=5, raft_snapshot_interval="1s", raft_trailing_logs=2)
     two.start(performance={"raft_multiplier": 10})
-    _until(one.leads)
+    until(one.leads, timeout_s=60, accept=bool, not_yet=())
     time.sleep(3)
     one.stop()
     two.stop()
@@ -324,12 +325,22 @@ def _hand_over(binary: str, path: Path, tape: Tape) -> None:
     connect = {"enabled": True, "ca_provider": "vault", "ca_config": vault}
     try:
         three.start(bootstrap=True, connect=connect)
-        _until(lambda: "failed to transfer leadership" in (three.path / "log").read_text())
+        until(
+            lambda: "failed to transfer leadership" in (three.path / "log").read_text(),
+            timeout_s=60,
+            accept=bool,
+            not_yet=(),
+        )
         three.stop()
         _peers(three, four)
         three.start(connect=connect)
         four.start(performance={"raft_multiplier": 10})
-        _until(lambda: any(request[0] == 3 for request, _ in tape.pairs))
+        until(
+            lambda: any(request[0] == 3 for request, _ in tape.pairs),
+            timeout_s=60,
+            accept=bool,
+            not_yet=(),
+        )
         time.sleep(3)
     finally:
         three.stop()

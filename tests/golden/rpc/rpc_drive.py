@@ -17,8 +17,8 @@ from tests.interop.agent_support import AgentProcess, until
 def drive(client: AgentProcess, primary: AgentProcess, secondary: AgentProcess) -> None:
     """All of it, through the client where it goes by RPC from there."""
     api = Api(client)
-    until(lambda: "client" in str(api("GET", "/v1/catalog/nodes")), 40)
-    until(lambda: len(api("GET", "/v1/catalog/datacenters")) == 2, 40)
+    until(lambda: "client" in str(api("GET", "/v1/catalog/nodes")), timeout_s=40)
+    until(lambda: len(api("GET", "/v1/catalog/datacenters")) == 2, timeout_s=40)
     second = Api(secondary)
     for part in (
         keys,
@@ -42,8 +42,10 @@ def drive(client: AgentProcess, primary: AgentProcess, secondary: AgentProcess) 
     across(second)
     before = second("GET", "/v1/acl/replication")["ReplicatedRoleIndex"]
     api("PUT", "/v1/acl/role", {"Name": "late", "ServiceIdentities": [{"ServiceName": "web"}]})
-    until(lambda: second("GET", "/v1/acl/replication")["ReplicatedRoleIndex"] > before, 40)
-    until(lambda: second("GET", "/v1/kv/a?dc=dc1"), 20)
+    until(
+        lambda: second("GET", "/v1/acl/replication")["ReplicatedRoleIndex"] > before, timeout_s=40
+    )
+    until(lambda: second("GET", "/v1/kv/a?dc=dc1"), timeout_s=20)
 
 
 def keys(api: Api, _: Api) -> None:
@@ -310,7 +312,7 @@ def coordinates(api: Api, _: Api) -> None:
     position = {"Vec": [0.1] * 8, "Error": 1.5, "Adjustment": 0.1, "Height": 0.01}
     api("PUT", "/v1/coordinate/update", {"Node": "ext", "Coord": position})
     api("PUT", "/v1/coordinate/update", {"Node": "ext", "Coord": {**position, "Vec": [1]}})
-    until(lambda: "ext" in str(api("GET", "/v1/coordinate/nodes")), 40)
+    until(lambda: "ext" in str(api("GET", "/v1/coordinate/nodes")), timeout_s=40)
     for target in ("datacenters", "nodes", "node/ext", "node/nobody"):
         api("GET", f"/v1/coordinate/{target}")
     api("GET", "/v1/catalog/nodes?near=ext")

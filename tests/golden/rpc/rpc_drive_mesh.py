@@ -176,7 +176,9 @@ def connect(api: Api, second: Api) -> None:
     ):
         api("GET", f"/v1/{target}")
     # The secondary has its intermediate signed in its own time.
-    uri = until(lambda: dict(second("GET", "/v1/agent/connect/ca/leaf/x"))["ServiceURI"], 60)
+    uri = until(
+        lambda: dict(second("GET", "/v1/agent/connect/ca/leaf/x"))["ServiceURI"], timeout_s=60
+    )
     api(
         "POST",
         "/v1/agent/connect/authorize",

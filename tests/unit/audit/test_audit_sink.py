@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 
 from proconsul.audit import sink as module
 from proconsul.audit.sink import AuditFileSink
+from proconsul.dev.waiting import until
 from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ConfigError
 from proconsul.util.refusal import Refusal
@@ -25,18 +25,11 @@ def make(path: Path, size: int = 0, age_s: float = 0, files: int = 0) -> closing
     return closing(AuditFileSink(settings, lambda count: b"lost %d\n" % count))
 
 
-def wait(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
-
-
 def write(sink: AuditFileSink, lines: list[bytes]) -> None:
     expected = sink.written + len(lines)
     for line in lines:
         sink.put(line, has_priority=True)
-    wait(lambda: sink.written == expected)
+    until(lambda: sink.written == expected, "", 30, 0.005, accept=bool)
 
 
 def test_files_rotate_by_size_and_have_the_mode_despite_the_umask(tmp_path: Path) -> None:
@@ -78,11 +71,11 @@ def test_a_hanging_file_is_reported_and_denials_leave_capacity_for_writes(
         sink.open()
         for number, line in enumerate(LINES):
             sink.put(line, has_priority=number >= 100)
-        wait(sink.problem)
+        until(sink.problem, "", 30, 0.005, accept=bool)
         assert sink.lost == 180
         with path.open("rb") as pipe:
             lines = [pipe.readline() for _ in range(21)]
-            wait(lambda: not sink.problem())
+            until(lambda: not sink.problem(), "", 30, 0.005, accept=bool)
     assert lines == [*LINES[:10], *LINES[100:110], b"lost 180\n"]
 
 
@@ -90,7 +83,9 @@ def test_events_that_a_full_disk_never_took_count_as_lost() -> None:
     with make(Path("/dev/full")) as sink:
         sink.open()
         sink.put(b"1\n", has_priority=True)
-        wait(lambda: sink.problem() == Refusal("No space left on device"))
+        until(
+            lambda: sink.problem() == Refusal("No space left on device"), "", 30, 0.005, accept=bool
+        )
     assert sink.lost == 1
 
 

@@ -21,7 +21,8 @@ from proconsul.wire.memberlist_stream import encode_push_pull
 from tests.support.memory_stream import memory_pair
 from tests.support.scheduling import one_step_at_a_time, use_clock
 from tests.support.virtual_time import VirtualTimeLoop
-from tests.unit.gossip.test_gossip_pool import eventually, gossip_world
+from tests.support.waiting import until
+from tests.unit.gossip.test_gossip_pool import gossip_world
 
 pytestmark = pytest.mark.virtual_time
 
@@ -94,7 +95,7 @@ async def test_a_sender_of_many_datagrams_delays_only_itself() -> None:
             return [event.name for event in world.events[pool] if isinstance(event, UserEvent)]
 
         assert len(names()) < 40
-        await eventually(lambda: len(names()) == 401, "all events")
+        await until(lambda: len(names()) == 401, "all events", 10, 0.01)
         assert names().index("honest") < 40
 
 
@@ -110,7 +111,7 @@ async def test_gossip_goes_on_after_an_error_in_a_timer(
             raise OverflowError
 
         monkeypatch.setattr(pool._machine().memberlist._prober, "tick", failing)
-        await eventually(lambda: len(calls) >= 3, "further probes")
+        await until(lambda: len(calls) >= 3, "further probes", 10, 0.01)
     assert "a timer of gossip failed" in caplog.text
 
 
@@ -129,7 +130,7 @@ async def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
 
         monkeypatch.setattr(serf, "handle_timer", long_work)
         monkeypatch.setattr(serf, "get_timer", loop.time)
-        await eventually(lambda: len(spans) >= 5, "five timers")
+        await until(lambda: len(spans) >= 5, "five timers", 10, 0.01)
         monkeypatch.undo()
         assert min(began - ended for (_, ended), (began, _) in pairwise(spans)) >= 0.0049
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -25,15 +25,9 @@ from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.targets import JoinError
 from proconsul.util.refusal import Refusal
 from tests.support.gossip_in_memory import MemoryNetwork, MemoryTransport
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
-
-
-async def eventually(condition: Callable[[], object], what: str) -> None:
-    """`what` is for the reader of a failure's traceback."""
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - the condition has no event
-            await asyncio.sleep(0.01)
 
 
 class World:
@@ -110,13 +104,13 @@ async def test_three_join_one_leaves_one_dies_and_is_pruned():
         assert await b.join([f"a/{place(a)}"]) == 1
         assert await c.join([place(a), place(b)]) == 2
         for pool in (a, b, c):
-            await eventually(lambda p=pool: len(p.members()) == 3, "all see all")
+            await until(lambda p=pool: len(p.members()) == 3, "all see all", 10, 0.01)
         await b.leave()
         assert b.left
         await b.shutdown()
-        await eventually(lambda: status(a, "b") is MemberStatus.LEFT, "b left")
+        await until(lambda: status(a, "b") is MemberStatus.LEFT, "b left", 10, 0.01)
         await c.shutdown()
-        await eventually(lambda: status(a, "c") is MemberStatus.FAILED, "c failed")
+        await until(lambda: status(a, "c") is MemberStatus.FAILED, "c failed", 10, 0.01)
         assert a.stats()["failed"] == "1"
         with pytest.raises(SerfError, match="nobody"):
             await a.force_leave("nobody")
@@ -145,7 +139,7 @@ async def test_events_are_delivered_once_and_old_ones_can_be_ignored():
         def heard(pool: GossipPool) -> list[str]:
             return [e.name for e in world.events[pool] if isinstance(e, UserEvent)]
 
-        await eventually(lambda: "after" in heard(b) and "after" in heard(c), "events")
+        await until(lambda: "after" in heard(b) and "after" in heard(c), "events", 10, 0.01)
         await asyncio.sleep(5)
         assert heard(b) == ["after"]
         assert heard(c) == ["before", "after"]
@@ -161,7 +155,7 @@ async def test_queries_filter_relay_and_refuse_what_is_too_large():
         others = [await world.pool(name, tags={"role": "db-1"}) for name in "bcd"]
         for pool in others:
             await pool.join([place(a)])
-        await eventually(lambda: len(a.members()) == 4, "all see all")
+        await until(lambda: len(a.members()) == 4, "all see all", 10, 0.01)
         everyone = QueryParams(request_ack=True, relay_factor=2, timeout_s=0.5)
         result = await a.query("q", b"", everyone)
         assert sorted(result.acks) == ["a", "b", "c", "d"]
@@ -196,12 +190,12 @@ async def test_rejoin_by_snapshot_but_not_after_a_leave(tmp_path: Path):
         b = await world.pool("b", snapshot=snapshot)
         await b.join([place(a)])
         await a.user_event("once", b"")
-        await eventually(lambda: UserEvent in map(type, world.events[b]), "event")
+        await until(lambda: UserEvent in map(type, world.events[b]), "event", 10, 0.01)
         port = b.local().address[1]
         await b.shutdown()
         assert f"alive: a {place(a)}" in snapshot.read_text().splitlines()
         again = await world.pool("b", snapshot=snapshot, port=port)
-        await eventually(lambda: status(again, "a") is MemberStatus.ALIVE, "rejoined")
+        await until(lambda: status(again, "a") is MemberStatus.ALIVE, "rejoined", 10, 0.01)
         await asyncio.sleep(5)
         assert UserEvent not in map(type, world.events[again])
         await again.leave()
@@ -217,7 +211,7 @@ async def test_a_node_with_the_address_of_a_former_member_does_not_rejoin_itself
         former = "".join(f"alive: gone{number} 10.0.0.2:7946\n" for number in range(50))
         (tmp_path / "s").write_text(f"alive: a {place(a)}\n{former}")
         b = await world.pool("b", "10.0.0.2", 7946, tmp_path / "s")
-        await eventually(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined")
+        await until(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined", 10, 0.01)
 
 
 async def test_nodes_that_have_swapped_addresses_rejoin_each_other(tmp_path: Path):
@@ -225,7 +219,7 @@ async def test_nodes_that_have_swapped_addresses_rejoin_each_other(tmp_path: Pat
         a = await world.pool("a")
         (tmp_path / "s").write_text(f"alive: a 10.0.0.2:7946\nalive: b {place(a)}\n")
         b = await world.pool("b", "10.0.0.2", 7946, tmp_path / "s")
-        await eventually(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined")
+        await until(lambda: status(b, "a") is MemberStatus.ALIVE, "rejoined", 10, 0.01)
 
 
 @pytest.mark.parametrize(("delay_s", "members"), [(5, 2), (15, 1)])
@@ -247,12 +241,12 @@ async def test_failed_members_are_reconnected_and_reaped():
         b = await world.pool("b")
         c = await world.pool("c", reap_interval_s=0.1, reconnect_timeout_s=0.0)
         await a.join([place(b), place(c)])
-        await eventually(lambda: len(b.members()) == len(c.members()) == 3, "all see all")
+        await until(lambda: len(b.members()) == len(c.members()) == 3, "all see all", 10, 0.01)
         world.network.cut |= {b.local().address}
-        await eventually(lambda: status(a, "b") is MemberStatus.FAILED, "b failed")
-        await eventually(lambda: status(c, "b") is None, "b was reaped")
+        await until(lambda: status(a, "b") is MemberStatus.FAILED, "b failed", 10, 0.01)
+        await until(lambda: status(c, "b") is None, "b was reaped", 10, 0.01)
         world.network.cut.clear()
-        await eventually(lambda: status(a, "b") is MemberStatus.ALIVE, "b is back")
+        await until(lambda: status(a, "b") is MemberStatus.ALIVE, "b is back", 10, 0.01)
 
 
 async def test_requests_on_a_pool_that_is_not_running_are_refused():

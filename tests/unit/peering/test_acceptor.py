@@ -166,7 +166,7 @@ async def test_an_anonymous_connection_has_little_time_few_calls_and_few_bytes(
     async with GrpcClient(await peer.handshake(), "busy") as busy, AsyncExitStack() as stack:
         for _ in range(port.CALLS_MAX + 1):
             stack.enter_context(busy.call(protocol.STREAM_RESOURCES))
-        await until(lambda: busy.failure, port.ANONYMOUS_S / 2)
+        await until(lambda: busy.failure, timeout_s=port.ANONYMOUS_S / 2)
     monkeypatch.setattr(port, "ANONYMOUS_S", 0.2)
     with suppress(StreamError):  # on a busy machine, the handshake takes longer
         async with GrpcClient(await peer.handshake(), "idle") as idle:

@@ -55,7 +55,7 @@ async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
         for i, counted in enumerate(metrics)
     ]
     async with asyncio.timeout(90), running(*servers):
-        await until(lambda: any(s.ready_for_consistent_reads for s in servers), 30)
+        await until(lambda: any(s.ready_for_consistent_reads for s in servers), timeout_s=30)
         leader = next(s for s in servers if s.is_leader)
         await until(lambda: all(len(s.lan.members()) == 3 for s in servers))
         terms = [server.raft.stats()["term"] for server in servers]

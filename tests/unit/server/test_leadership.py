@@ -46,7 +46,7 @@ async def _three_servers(
         )
         servers.append(Server(config, Metrics()))
     async with asyncio.timeout(60), running(*servers):
-        await until(lambda: any(s.ready_for_consistent_reads for s in servers), 45.0)
+        await until(lambda: any(s.ready_for_consistent_reads for s in servers), timeout_s=45.0)
         servers.sort(key=lambda server: not server.is_leader)
         await until(lambda: all(s.raft.leader for s in servers))
         yield servers[0], servers[1:]

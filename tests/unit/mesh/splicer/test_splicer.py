@@ -33,7 +33,7 @@ from proconsul.mesh.splicer_plan import (
     SplicerPlan,
 )
 from proconsul.runtime.scope import TaskScope
-from tests.interop.envoy_support import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="gateways need Linux")
 SESSION = b"12345678"
@@ -400,7 +400,7 @@ async def test_a_splicer_has_no_privileges_and_ends_together_with_its_gateway(vi
     await gateway.stdout.read()
     if victim == "splicer":
         shutil.rmtree(directory)
-    await eventually(lambda: not directory.exists(), "the splicer has ended")
+    await eventually(lambda: not directory.exists(), "the splicer has ended", interval_s=0.01)
 
 
 def unprivileged_owner(directory: Path) -> int:
