@@ -30,6 +30,7 @@ pytest_plugins = (
     "tests.support.required",
     "tests.support.event_loops",
     "tests.support.features",
+    "tests.support.failure_logs",
 )
 
 # Agents that tests start would compile half a second's worth of modules each time.

@@ -4,7 +4,8 @@
         world.start()
         world.api(world.servers("dc1")[0]).kv_put("key", "value")
 
-At the end, programs and namespaces are removed, and also the directory unless `keep` is set.
+At the end, programs and namespaces are removed, and also the directory unless `keep` is set. If the block
+fails, a copy of the logs is kept, and a note on the exception says where.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from proconsul.client import calls
 from proconsul.dev.agent_config import agent_config, write_config
 from proconsul.dev.api import Api
 from proconsul.dev.dns import NameServer
+from proconsul.dev.kept_logs import keep_logs
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.network import Network
 from proconsul.dev.pki import Pki, make_tokens
@@ -94,7 +96,12 @@ class World:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self.stop()
+        try:
+            is_failure = not isinstance(error, KeyboardInterrupt | GeneratorExit)
+            if error is not None and is_failure and (notice := keep_logs([self.directory])):
+                error.add_note(notice)
+        finally:
+            self.stop()
 
     def build(self) -> None:
         """Creates only the network, and the hosts' files."""
@@ -344,6 +351,11 @@ class World:
 
     def _directory(self, host: Host) -> Path:
         return self.directory / host.label
+
+
+def temporary_directories() -> list[Path]:
+    """Returns the directories of this process's worlds that will be removed when those stop."""
+    return sorted(Path(tempfile.gettempdir()).glob(f"proconsul-world-{os.getpid()}-*"))
 
 
 def _temporary(*, keep: bool) -> Path:

@@ -53,7 +53,10 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Adds the logs of the agents in a test's fixtures to the report of its failure."""
+    """Adds the logs of the agents in a test's fixtures to the report of its failure.
+
+    It also keeps the logs of all worlds that still run, since a fixture never learns of the failure.
+    """
     report = (yield).get_result()
     if not report.failed or report.when == "teardown":
         return
@@ -62,3 +65,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     for name in ("proconsul.testing.agent", "proconsul.testing.world_runner"):
         if module := sys.modules.get(name):
             report.sections.extend(module.log_sections(fixtures))
+    if world := sys.modules.get("proconsul.dev.world"):
+        from proconsul.dev.kept_logs import keep_logs
+
+        if notice := keep_logs(world.temporary_directories()):
+            report.sections.append(("kept logs of worlds", notice))
