@@ -17,8 +17,8 @@ import re
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -28,6 +28,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from proconsul.dev import waiting
+from proconsul.dev.process import Process
+from proconsul.dev.world import World
 
 T = TypeVar("T")
 ROOT = Path(__file__).parents[1]
@@ -60,13 +62,13 @@ class Program:
         output = subprocess.check_output([*self.command, "version"], text=True)
         return "Consul " + re.findall(r"\d+\.\d+\.\d+", output)[0]
 
-    def agent(self, directory: Path, host: str, config: Mapping[str, object]) -> list[str]:
-        """The command that runs an agent."""
-        path = directory / "agent.json"
-        fixed = {"bind_addr": host, "client_addr": host, "data_dir": str(directory / "data"),
-                 "node_name": directory.name, "log_level": "err", "disable_update_check": True}  # fmt: skip
-        path.write_text(json.dumps({**LIMITS, **fixed, **config}))
-        return [*self.command, "agent", "-config-file", str(path)]
+    def start(self, world: World, host: str, config: Mapping[str, object]) -> Process:
+        """Starts an agent. Unless `config` says otherwise, it has a new name and keeps data in the world."""
+        name = f"n{uuid.uuid4().hex[:8]}"
+        fixed = {"bind_addr": host, "client_addr": host, "data_dir": str(world.directory / name / "data"),
+                 "node_name": name, "log_level": "err", "disable_update_check": True}  # fmt: skip
+        settings = {**LIMITS, **fixed, **config}
+        return world.run_agent(name, self.command, settings, env={"PYTHONPATH": self.source})
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,17 +134,8 @@ def turns(running: Mapping[str, T], rounds: int) -> list[tuple[str, T]]:
 @contextmanager
 def agent(program: Program, host: str, config: Mapping[str, object]) -> Iterator[Running]:
     """A running agent."""
-    with tempfile.TemporaryDirectory(prefix="n") as scratch:
-        environment = {**os.environ, "PYTHONPATH": program.source}
-        process = subprocess.Popen(
-            program.agent(Path(scratch), host, config), env=environment,
-            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-        )  # fmt: skip
-        try:
-            yield Running(host, process.pid)
-        finally:
-            process.kill()
-            process.wait()
+    with World.empty() as world:
+        yield Running(host, program.start(world, host, config).pid)
 
 
 def request(

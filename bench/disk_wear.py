@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import os
 import re
-import subprocess
 import sys
 import tempfile
 import time
@@ -30,6 +29,7 @@ from bench import beside
 from bench.fleet import Fleet
 from bench.sites.figure import Figure, print_table
 from proconsul.dev import netns
+from proconsul.dev.world import World
 from tests.e2e.nat_sites import BOTH, NatSite, behind, start_router
 from tests.e2e.setup_federation import WITH_BUILD, Node
 from tests.e2e.typed_machines import only_gateways, some_machines
@@ -105,10 +105,8 @@ def start_consul(
         disks[site] = [new_disk(stack, directory / f"consul{number}") for number in numbers]
         config = {"server": True, "bootstrap_expect": len(hosts), "retry_join": hosts}
         for host, disk in zip(hosts, disks[site], strict=True):
-            command = consul.agent(disk.path, host, config)
-            process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
+            world = stack.enter_context(World.empty())  # The log is not on the measured disk.
+            consul.start(world, host, {**config, "data_dir": str(disk.path / "data")})
         beside.until(partial(beside.leads, hosts[0]), f"Consul's {site} has a leader")
     return disks
 

@@ -13,9 +13,7 @@ import http.client
 import json
 import select
 import socket
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,6 +23,7 @@ from pathlib import Path
 import dnslib
 
 from bench import beside
+from proconsul.dev.world import World
 
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
@@ -47,21 +46,17 @@ QUESTIONS = {
 @contextmanager
 def server(program: str, host: str) -> Iterator[None]:
     """A running server that leads, with a catalog."""
-    with tempfile.TemporaryDirectory() as scratch:
-        command = [program, "agent", "-server", "-bootstrap", "-bind", host, "-client", host,
-                   "-log-level", "err", "-data-dir", f"{scratch}/data"]  # fmt: skip
-        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        try:
-            register = partial(put, host, "PUT", "/v1/catalog/register", row("n0", 0, "one"))
-            beside.until(register, f"{program} leads", timeout_s=30)
-            for n in range(1, 201):
-                put(host, "PUT", "/v1/catalog/register", row(f"n{n}", n, "many"))
-            put(host, "POST", "/v1/query", {"Name": "q", "Service": {"Service": "one"}})
-            put(host, "POST", "/v1/query", {"Name": "m", "Service": {"Service": "many"}})
-            yield
-        finally:
-            process.kill()
-            process.wait()
+    with World.empty() as world:
+        config = {"server": True, "bootstrap": True, "bind_addr": host, "client_addr": host,
+                  "log_level": "err", "data_dir": str(world.directory / "data")}  # fmt: skip
+        world.run_agent("server", [program], config)
+        register = partial(put, host, "PUT", "/v1/catalog/register", row("n0", 0, "one"))
+        beside.until(register, f"{program} leads", timeout_s=30)
+        for n in range(1, 201):
+            put(host, "PUT", "/v1/catalog/register", row(f"n{n}", n, "many"))
+        put(host, "POST", "/v1/query", {"Name": "q", "Service": {"Service": "one"}})
+        put(host, "POST", "/v1/query", {"Name": "m", "Service": {"Service": "many"}})
+        yield
 
 
 def row(node: str, number: int, service: str) -> dict[str, object]:

@@ -8,7 +8,6 @@ import json
 import os
 import re
 import subprocess
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -22,6 +21,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 
 from bench.beside import PORT, ROOT, START_S, Program, ours, request, until
+from proconsul.dev.world import World
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER, SECRET
 from proconsul.mesh.xds.server import SERVICE
 
@@ -48,19 +48,15 @@ class Agent:
     def __init__(
         self, stack: ExitStack, host: str, config: dict[str, object], program: Program = PROGRAM
     ) -> None:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="n")))
         named = {"node_name": "n" + host.replace(".", "-"), **config}
         self.host = host
-        self._stack = stack
         self.program = program
-        self._command = program.agent(directory, host, named)
-        self._process = spawn(stack, self._command, program)
+        self._process = program.start(stack.enter_context(World.empty()), host, named)
 
     def restart(self) -> None:
         """Kills the agent and starts it again with its data."""
         self._process.kill()
-        self._process.wait()
-        self._process = spawn(self._stack, self._command, self.program)
+        self._process.start()
 
     def cpu_s(self) -> float:
         """Returns the CPU time since the last start, including that of threads that have ended."""

@@ -15,7 +15,6 @@ import os
 import selectors
 import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -26,6 +25,7 @@ from pathlib import Path
 
 from bench.http_load import Connection
 from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
@@ -65,7 +65,7 @@ def _leads(host: str) -> bool:
 def cluster(program: str, network: str, data: Path, servers: int = 3) -> Iterator[Cluster]:
     """`servers` servers at `network`.1 and so on."""
     hosts = tuple(f"{network}.{number}" for number in range(1, servers + 1))
-    with ExitStack() as stack:
+    with World.empty(data) as world:
         for host in hosts:
             config = {
                 "server": True, "bootstrap_expect": servers, "node_name": f"s{host[-1]}",
@@ -74,14 +74,7 @@ def cluster(program: str, network: str, data: Path, servers: int = 3) -> Iterato
                 "ports": {"dns": -1}, "performance": {"raft_multiplier": 1},
                 "limits": {"http_max_conns_per_client": 10000},
             }  # fmt: skip
-            path = data / f"{host}.json"
-            path.write_text(json.dumps(config))
-            process = subprocess.Popen(
-                [program, "agent", "-config-file", str(path)],
-                stdout=subprocess.DEVNULL, stderr=(data / f"{host}.err").open("wb"),
-            )  # fmt: skip
-            stack.callback(process.wait)
-            stack.callback(process.kill)
+            world.run_agent(f"agent-{host}", [program], config)
         yield Cluster(hosts)
 
 

@@ -96,7 +96,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Clu
     with closing(Agents(tmp_path_factory.mktemp("peering"))) as agents:
         yield {program: Cluster(agents, program) for program in PROGRAMS}
         for agent in agents.all:
-            if (agent.path / "log").exists():
+            if agent.log_path.exists():
                 assert not re.search("Traceback|panic|can't find service Peering", agent.log())
 
 

@@ -1,6 +1,7 @@
 """Whole agents for tests: ours and real Consul's, each a process on a loopback address of its own.
 
-They use the standard ports, on addresses of 127.40.0.0/16 that no other test process has.
+A `dev.World` runs them. They use the standard ports, on addresses of 127.40.0.0/16 that no other test
+process has.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ import pytest
 
 from proconsul.dev import waiting
 from proconsul.dev.ports import free_port
+from proconsul.dev.process import Process
+from proconsul.dev.world import World
 from tests.support import peers
 from tests.support.trees import alike_in_1_8
 
@@ -94,14 +97,16 @@ def read_body(response: http.client.HTTPResponse, target: str) -> bytes:
 class AgentProcess:
     """One agent: its configuration, its process (again and again), its HTTP API."""
 
-    def __init__(self, command: tuple[str, ...], path: Path, **config: Any) -> None:
+    def __init__(self, world: World, command: tuple[str, ...], name: str, /, **config: Any) -> None:
+        self._run = partial(world.run_agent, name)
         self.command = command
-        self.path = path
+        self.path = world.directory / name
+        self.log_path = self.path / "agent.log"
         self.address = free_address()
-        path.mkdir(parents=True)
+        self.path.mkdir(parents=True)
         self.config: dict[str, Any] = {
-            "node_name": path.name,
-            "data_dir": str(path / "data"),
+            "node_name": self.path.name,
+            "data_dir": str(self.path / "data"),
             "bind_addr": self.address,
             "client_addr": self.address,
             "log_level": "debug",
@@ -111,7 +116,7 @@ class AgentProcess:
             "retry_interval_wan": "1s",
             **config,
         }
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     @property
     def ours(self) -> bool:
@@ -125,49 +130,44 @@ class AgentProcess:
 
     def start(self, *flags: str) -> AgentProcess:
         """Start the process; it is not necessarily ready yet."""
-        config = self.path / "agent.json"
-        config.write_text(json.dumps(self.config))
-        with (self.path / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self.command, "agent", "-config-file", str(config), *flags],
-                stdout=log, stderr=log, cwd=self.path,
-            )  # fmt: skip
+        self._process = self._run(self.command, self.config, *flags, cwd=self.path)
         return self
 
     def stop(self, number: int = signal.SIGKILL) -> int:
         """End the process and wait for it; its status."""
         if self._process is None:
             return 0
-        self._process.send_signal(number)
+        process = self._process
+        process.signal(number)
         try:
-            return self._process.wait(60)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-            raise
+            return self.wait_exit(60)
         finally:
+            process.kill()
             self._process = None
 
     def suspend(self) -> None:
         """Stop the process where it is, as if its machine slept, until `resume`."""
         assert self._process is not None
-        self._process.send_signal(signal.SIGSTOP)
+        self._process.signal(signal.SIGSTOP)
 
     def resume(self) -> None:
         """Let a suspended process go on."""
         assert self._process is not None
-        self._process.send_signal(signal.SIGCONT)
+        self._process.signal(signal.SIGCONT)
 
     def wait_exit(self, seconds: float = 60.0) -> int:
         """Wait until it ends by itself; its status."""
         assert self._process is not None
-        status = self._process.wait(seconds)
+        self._process.wait(seconds)
+        status = self._process.status
+        if status is None:
+            raise subprocess.TimeoutExpired(self._process.argv, seconds)
         self._process = None
         return status
 
     def log(self) -> str:
         """All it has logged."""
-        return (self.path / "log").read_text(errors="replace")
+        return self.log_path.read_text(errors="replace")
 
     def complaints(self) -> list[str]:
         """Log lines of errors and warnings."""
@@ -222,15 +222,16 @@ class AgentProcess:
 
 
 class Agents:
-    """All agents of a test, ended with it."""
+    """Configures the agents of a test one by one, in an empty world that ends with the test."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._world = World.empty(path)
         self.all: list[AgentProcess] = []
 
     def make(self, command: tuple[str, ...], name: str, **config: Any) -> AgentProcess:
         """An agent, not started."""
-        agent = AgentProcess(command, self.path / name, **config)
+        agent = AgentProcess(self._world, command, name, **config)
         self.all.append(agent)
         return agent
 
@@ -255,6 +256,7 @@ class Agents:
         """End all processes."""
         for agent in self.all:
             agent.stop()
+        self._world.stop()
 
 
 def ready(agent: AgentProcess, seconds: float = WAIT_TIMEOUT_S) -> AgentProcess:

@@ -55,7 +55,7 @@ class OpenApiFuzzer:
         self._seed = seed
         self._examples = examples
         self._logs = [
-            (agent.path / "log").open(errors="replace") for agent in (world.server, world.client)
+            agent.log_path.open(errors="replace") for agent in (world.server, world.client)
         ]
         self._session = requests.Session()
         self._session.trust_env = False

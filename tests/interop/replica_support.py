@@ -213,7 +213,7 @@ class ConsulFollower:
     def restart(self) -> None:
         """Starts the server with an empty state and an empty log file."""
         self.agent.stop()
-        (self.agent.path / "log").unlink(missing_ok=True)
+        self.agent.log_path.unlink(missing_ok=True)
         ready(self.agent.start("-dev"))
         self.index = 1000
 

@@ -14,6 +14,7 @@ import pytest
 
 from proconsul.cli.main import main
 from proconsul.dev.ports import free_port
+from proconsul.dev.world import World
 from tests.e2e.console_browser import Console, chromium
 from tests.interop.acl_support import cli
 from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until
@@ -44,9 +45,8 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
         address = free_address()
         config = tmp_path / name / "config"
         run(f"setup -dir {config.parent} -address {address} {flags}")
-        log = stack.enter_context((tmp_path / f"{name}.log").open("w"))
-        argv = [*OURS, "agent", f"-config-dir={config}", f"-client={address}"]
-        stack.callback(stack.enter_context(subprocess.Popen(argv, stdout=log, stderr=log)).kill)
+        world = stack.enter_context(World.empty(tmp_path / "agents"))
+        world.run_agent(name, OURS, {}, f"-config-dir={config}", f"-client={address}")
         if (token := config / "tokens/management").exists():
             monkeypatch.setenv("CONSUL_HTTP_TOKEN", token.read_text().strip())
             monkeypatch.setenv("CONSUL_HTTP_ADDR", f"{address}:8500")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -12,8 +11,10 @@ from typing import Any
 import pytest
 
 from proconsul.dev.ports import free_ports
+from proconsul.dev.process import Process
+from proconsul.dev.world import World
 from proconsul.gossip.core.serf import MemberStatus
-from tests.interop.gossip_support import Ours, consul_binary, process, run
+from tests.interop.gossip_support import Ours, consul_binary, run
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
@@ -64,12 +65,9 @@ class ConsulAgent:
         return f"{self.host}:{self.serf_port}"
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[Any]:
-        file = self.directory / "config.json"
-        file.write_text(json.dumps(self.config))
-        log = self.directory / "log"
-        command = (consul_binary(), "agent", f"-config-file={file}")
-        async with process(*command, log=log) as child:
+    async def running(self) -> AsyncIterator[Process]:
+        with World.empty(self.directory) as world:
+            child = world.run_agent("agent", [consul_binary()], self.config)
             await eventually(self.members, f"{self.name} answers")
             yield child
 
@@ -132,7 +130,6 @@ async def test_client_and_server_see_ours_alive_through_kill_rejoin_and_leave(
 
             # A client of theirs is killed, comes back by its own snapshot, then leaves.
             client_process.kill()
-            await client_process.wait()
             await eventually(lambda: again.status("client") is FAILED, "their client failed")
             async with client.running():
                 await eventually(lambda: again.status("client") is ALIVE, "it is back")

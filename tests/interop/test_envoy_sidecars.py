@@ -6,7 +6,6 @@ import http.client
 import json
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -21,7 +20,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from proconsul.cli.main import main
 from proconsul.dev.ports import free_port
-from tests.interop.agent_support import until
+from proconsul.dev.world import World
+from tests.interop.agent_support import OURS, until
 from tests.interop.envoy_support import envoy_binary
 
 pytestmark = pytest.mark.peer
@@ -50,25 +50,19 @@ class Mesh:
         threading.Thread(target=application.serve_forever, daemon=True).start()
         stack.callback(application.shutdown)
         self.application_port = application.server_port
-        self._run(
-            "agent",
-            "agent",
-            "-dev",
-            "-hcl",
-            json.dumps({"ports": {**self._ports, "dns": -1}, **config}),
-        )
+        world = stack.enter_context(World.empty(folder))
+        settings = {"ports": {**self._ports, "dns": -1}, **config}
+        self._agent = world.run_agent("agent", OURS, settings, "-dev")
         until(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
 
     def _run(self, name: str, *arguments: str) -> None:
         with (self._folder / f"{name}.log").open("wb") as log:
-            process = subprocess.Popen(
-                [sys.executable, "-m", "proconsul", *arguments], stdout=log, stderr=log
-            )
+            process = subprocess.Popen([*OURS, *arguments], stdout=log, stderr=log)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)
 
     def log(self) -> str:
-        return (self._folder / "agent.log").read_text()
+        return self._agent.log.read_text()
 
     def api(self, method: str, path: str, body: Any = None, *, envoy: str = "") -> Any:
         port = self._admin_ports[envoy] if envoy else self._ports["http"]

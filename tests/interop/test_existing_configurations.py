@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.agent_support import OURS, AgentProcess, until
+from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 from tests.support.certs import TestAuthority
 
 FILES = sorted((Path(__file__).parent / "configurations").iterdir())
@@ -41,7 +41,7 @@ def test_an_agent_starts_with(file: Path, etc: Path, tmp_path: Path) -> None:
         text = text.replace(place, str(here))
     given = tmp_path / file.name
     given.write_text(text)
-    agent = AgentProcess(OURS, tmp_path / "agent")
+    agent = Agents(tmp_path).make(OURS, "agent")
     # Ours has the addresses; flags win over both files.
     agent.config = {}
     flags = ["-config-file", str(given), "-bind", agent.address, "-client", agent.address]
@@ -65,7 +65,7 @@ def test_a_unit_of_type_notify_is_ready_when_its_agent_is(
         manager.settimeout(30)
         manager.bind(f"\0{tmp_path}")
         monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
-        agent = AgentProcess(OURS, tmp_path / "agent", server=True, bootstrap=True).start()
+        agent = Agents(tmp_path).make(OURS, "agent", server=True, bootstrap=True).start()
         try:
             assert manager.recv(100) == b"READY=1"
         finally:
@@ -73,4 +73,4 @@ def test_a_unit_of_type_notify_is_ready_when_its_agent_is(
 
 
 def _ended(agent: AgentProcess) -> bool:
-    return agent._process is not None and agent._process.poll() is not None
+    return agent._process is not None and not agent._process.running

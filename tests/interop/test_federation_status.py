@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import socket
-import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
 
-from proconsul.dev.ports import free_ports
 from proconsul.domain.diagnosis.causes import handshakes
 from proconsul.federation.status.probe import FederationProber, ProbeOutcome
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -20,7 +17,7 @@ from proconsul.federation.transport.locator import Gateway
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.dialer import Destination, DialStage, Purpose
 from tests.interop.agent_support import until
-from tests.support import peers
+from tests.interop.consul_support import consul_with_tls
 from tests.support.blocking import run_blocking
 from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.sni_gateway import SniGateway
@@ -38,33 +35,10 @@ def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
 @contextmanager
 def consul(directory: Path, files: CertificateFiles) -> Iterator[Address]:
     """A server `s1` of dc2 that federates through gateways; its RPC address."""
-    binary = peers.consul()
-    directory.mkdir()
-    rpc, lan, wan, http = free_ports(4)
-    config = {
-        "server": True, "bootstrap": True, "datacenter": "dc2", "node_name": "s1",
-        "data_dir": str(directory / "data"), "bind_addr": "127.0.0.1",
-        "ports": {
-            "server": rpc, "serf_lan": lan, "serf_wan": wan, "http": http, "dns": -1, "grpc": -1,
-        },
-        "primary_datacenter": "dc2",
-        "ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key,
-        "verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True,
-        "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
-    }  # fmt: skip
-    path = directory / "consul.json"
-    path.write_text(json.dumps(config))
-    with (directory / "log").open("wb") as output:
-        process = subprocess.Popen(
-            [binary, "agent", "-config-file", str(path)], stdout=output, stderr=output
-        )
-    try:
+    with consul_with_tls(directory, files, datacenter="dc2", primary_datacenter="dc2") as ports:
         # Its RPC port is open long before it is served. HTTP comes last.
-        until(lambda: socket.create_connection(("127.0.0.1", http)).close() is None)
-        yield ("127.0.0.1", rpc)
-    finally:
-        process.terminate()
-        process.wait(60)
+        until(lambda: socket.create_connection(("127.0.0.1", ports["http"])).close() is None)
+        yield ("127.0.0.1", ports["server"])
 
 
 @asynccontextmanager

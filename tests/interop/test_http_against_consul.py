@@ -14,7 +14,6 @@ import os
 import re
 import shutil
 import socket
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ import msgpack
 import pytest
 
 from proconsul.dev.ports import free_port
+from proconsul.dev.world import World
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http.routes import build_api
@@ -166,22 +166,14 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consul]:
         pytest.skip("no consul binary: set PROCONSUL_CONSUL_BIN")
     http_port = free_port()
     rpc_port = free_port()
-    ports = {"-http-port": http_port, "-server-port": rpc_port, "-dns-port": -1, "-grpc-port": -1,
-             "-serf-lan-port": free_port(), "-serf-wan-port": free_port()}  # fmt: skip
-    config = tmp_path_factory.mktemp("consul") / "ui.hcl"
-    config.write_text("ui = false\n")
-    command = [binary, "agent", "-dev", "-bind", "127.0.0.1", "-node", "vm", "-log-level", "err",
-               "-config-file", str(config)]  # fmt: skip
-    for flag, value in ports.items():
-        command += [flag, str(value)]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    ports = {"http": http_port, "server": rpc_port, "dns": -1, "grpc": -1,
+             "serf_lan": free_port(), "serf_wan": free_port()}  # fmt: skip
+    flags = ("-dev", "-bind", "127.0.0.1", "-node", "vm", "-log-level", "err")
     base = f"127.0.0.1:{http_port}"
-    try:
+    with World.empty(tmp_path_factory.mktemp("consul")) as world:
+        world.run_agent("vm", [binary], {"ui": False, "ports": ports}, *flags)
         fill(base)
         yield Consul(base, rpc_port)
-    finally:
-        process.kill()
-        process.wait()
 
 
 class BackedAgent(FakeAgent):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import subprocess
 import sys
 import urllib.error
 import urllib.request
@@ -24,6 +23,7 @@ import pytest
 
 from proconsul.dev.ports import free_ports
 from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import PushStream
 from proconsul.raft.applier import Replace
@@ -68,21 +68,12 @@ class Consul:
             },
             "performance": {"raft_multiplier": raft_multiplier},
         }  # fmt: skip
-        config_file = self.path / "config.json"
-        config_file.write_text(json.dumps(config))
-        with open(self.path / "log", "ab") as log:
-            process = subprocess.Popen(
-                [
-                    CONSUL, "agent", "-server", "-bind=127.0.0.1", f"-data-dir={self.path / 'data'}",
-                    f"-node-id={self.id}", "-node=real", f"-config-file={config_file}", *flags,
-                ],
-                stdout=log, stderr=log,
+        with World.empty(self.path) as world:
+            world.run_agent(
+                "agent", [str(CONSUL)], config, "-server", "-bind=127.0.0.1",
+                f"-data-dir={self.path / 'data'}", f"-node-id={self.id}", "-node=real", *flags,
             )  # fmt: skip
-        try:
             yield
-        finally:
-            process.kill()
-            process.wait()
 
     def get(self, path: str) -> bytes | None:
         """The body, None on any error."""

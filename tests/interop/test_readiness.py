@@ -57,7 +57,7 @@ def test_a_server_alone_is_ready_when_its_http_port_responds(
 def _starts_in_time(agent: AgentProcess) -> bool:
     """Starts the agent again and waits for its port. False if it gave up waiting, as on a busy machine."""
     agent.stop()
-    (agent.path / "log").write_text("")
+    agent.log_path.write_text("")
     agent.start()
     until(lambda: agent.request("GET", "/v1/agent/checks"), interval_s=0.002)
     until(lambda: "agent running!" in agent.log(), interval_s=0.002)

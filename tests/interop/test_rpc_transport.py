@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -15,7 +13,6 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from proconsul.dev.ports import free_ports
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
@@ -29,6 +26,7 @@ from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import RemoteError
+from tests.interop.consul_support import consul_with_tls
 from tests.support.blocking import run_blocking
 from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.waiting import until
@@ -54,31 +52,11 @@ def peer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Peer]:
     directory = tmp_path_factory.mktemp("consul")
     authority = TestAuthority(directory)
     files = authority.server("s1", "dc1")
-    rpc, lan, wan, http = free_ports(4)
-    config = {
-        "server": True, "bootstrap": True, "datacenter": "dc1", "node_name": "s1",
-        "data_dir": str(directory / "data"), "bind_addr": "127.0.0.1",
-        "ports": {
-            "server": rpc, "serf_lan": lan, "serf_wan": wan, "http": http, "dns": -1, "grpc": -1,
-        },
-        "ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key,
-        "verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True,
-        "connect": {"enabled": True, "enable_mesh_gateway_wan_federation": True},
-        "performance": {"raft_multiplier": 1},
-    }  # fmt: skip
-    path = directory / "consul.json"
-    path.write_text(json.dumps(config))
-    with (directory / "log").open("wb") as output:
-        process = subprocess.Popen(
-            [BINARY, "agent", "-config-file", str(path)], stdout=output, stderr=output
-        )
-    try:
-        to = Destination("dc1", "s1", ("127.0.0.1", rpc))
+    quick = {"raft_multiplier": 1}
+    with consul_with_tls(directory, files, datacenter="dc1", performance=quick) as ports:
+        to = Destination("dc1", "s1", ("127.0.0.1", ports["server"]))
         run_blocking(_leading(to, files))
         yield Peer(to, authority, files)
-    finally:
-        process.terminate()
-        process.wait(60)
 
 
 async def _leading(to: Destination, files: CertificateFiles) -> None:

@@ -109,4 +109,4 @@ def primary_gateways(spec: WorldSpec, hosts: Sequence[Host]) -> list[str]:
 def write_config(path: Path, config: Mapping[str, object]) -> None:
     """Writes the file. Only its owner may read it, since it contains the gossip key."""
     path.touch(mode=0o600)
-    path.write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
+    path.write_text(json.dumps(config, indent=2, default=str) + "\n", encoding="utf-8")

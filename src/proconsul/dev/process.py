@@ -1,4 +1,4 @@
-"""One program of a world. It has its own session and log, and is ended by its process id."""
+"""One program of a world. It has its own log, and is ended by its process id."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from pathlib import Path
 
 
 class Process:
-    """A program that can be started, killed and started again. Its output is appended to `log`."""
+    """A program that can be started, killed and started again. Its output is appended to `log`.
+
+    With `own_session`, Ctrl-C does not reach it, and it dies with the thread that started it. Otherwise it is
+    an ordinary child, which any thread may start.
+    """
 
     def __init__(
         self,
@@ -20,11 +24,16 @@ class Process:
         argv: Sequence[str],
         log: Path,
         env: Mapping[str, str] | None = None,
+        *,
+        cwd: Path | None = None,
+        own_session: bool = True,
     ) -> None:
         self.name = name
         self.argv = list(argv)
         self.log = log
         self._env = {**os.environ, **(env or {})}
+        self._cwd = cwd
+        self._own_session = own_session
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -36,12 +45,17 @@ class Process:
     def running(self) -> bool:
         return self._process is not None and self._process.poll() is None
 
+    @property
+    def status(self) -> int | None:
+        """The exit status, which is negative after a signal. None unless the program has ended."""
+        return None if self._process is None else self._process.poll()
+
     def start(self) -> None:
-        """Starts the program. Only the main thread may do so, since the program dies with that thread."""
+        """Starts the program, unless it runs."""
         if self.running:
             return
         argv = self.argv
-        if setpriv := shutil.which("setpriv"):
+        if self._own_session and (setpriv := shutil.which("setpriv")):
             # If the world itself is killed, its programs must end, too
             argv = [setpriv, "--pdeathsig", "KILL", "--", *argv]
         with self.log.open("ab") as log:
@@ -51,7 +65,8 @@ class Process:
                 stdout=log,
                 stderr=log,
                 env=self._env,
-                start_new_session=True,
+                cwd=self._cwd,
+                start_new_session=self._own_session,
             )
 
     def kill(self) -> None:

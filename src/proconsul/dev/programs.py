@@ -25,6 +25,11 @@ _ENVOY_OPTIONS = (
 )
 
 
+def agent_argv(command: Sequence[str], config: Path, flags: Sequence[str] = ()) -> list[str]:
+    """Returns the command line of an agent. `command` is ours or Consul's, without arguments."""
+    return [*command, "agent", "-config-file", str(config), *flags]
+
+
 @dataclass(frozen=True, slots=True)
 class Programs:
     """The paths of the binaries. Those that are empty are searched for."""
@@ -58,7 +63,7 @@ class Programs:
 
     def agent(self, software: Software, config: Path) -> list[str]:
         profile = self.profile if software is Software.PROCONSUL else ()
-        return [*profile, *self.command(software), "agent", "-config-file", str(config)]
+        return agent_argv([*profile, *self.command(software)], config)
 
     def static_gateway(self, config: Path) -> list[str]:
         return envoy_argv(find_envoy(self.envoy), str(config), _ENVOY_OPTIONS)

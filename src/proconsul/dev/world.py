@@ -24,11 +24,12 @@ from proconsul.dev.agent_config import agent_config, write_config
 from proconsul.dev.api import Api
 from proconsul.dev.dns import NameServer
 from proconsul.dev.kept_logs import keep_logs
+from proconsul.dev.loopback import LoopbackNetwork
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.network import Network
 from proconsul.dev.pki import Pki, make_tokens
 from proconsul.dev.process import Process, end_all
-from proconsul.dev.programs import Programs
+from proconsul.dev.programs import Programs, agent_argv
 from proconsul.dev.spec import GATEWAY_SERVICE, Host, HostRole, Software, WorldError, WorldSpec
 from proconsul.dev.static_envoy import registration, write_static
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, until
@@ -50,7 +51,7 @@ class Running:
 class World:
     """`start` creates the network and starts all programs, and `stop` removes both.
 
-    Only one thread may use a world.
+    Only one thread may use the hosts of a world.
     """
 
     def __init__(
@@ -68,11 +69,13 @@ class World:
         self.keep = keep
         self._own_directory = directory is None
         self.directory = directory or _temporary(keep=keep)
-        self.pki = Pki(self.directory / "tls")
+        if spec.datacenters:
+            self.pki = Pki(self.directory / "tls")
         self.hosts: list[Host] = []
         self._later: list[Host] = []
         self.names = NameServer()
         self._running: dict[str, Running] = {}
+        self._loose_agents: list[Process] = []
         self._numbers: dict[tuple[str, HostRole], int] = {}
         try:
             for datacenter in spec.datacenters:
@@ -86,6 +89,11 @@ class World:
         except WorldError:
             self.stop()
             raise
+
+    @classmethod
+    def empty(cls, directory: Path | None = None) -> Self:
+        """Returns a world without hosts and certificates, whose agents all come from `run_agent`."""
+        return cls(WorldSpec(()), LoopbackNetwork(), directory=directory)
 
     def __enter__(self) -> Self:
         return self
@@ -133,6 +141,9 @@ class World:
 
     def stop(self) -> None:
         """Ends all programs and removes the network. It may be called twice."""
+        for agent in self._loose_agents:
+            agent.kill()
+        self._loose_agents.clear()
         end_all(self.processes())
         self._running.clear()
         self.names.close()
@@ -170,7 +181,8 @@ class World:
         return envoy
 
     def processes(self) -> list[Process]:
-        return [process for running in self._running.values() for process in running.processes()]
+        of_hosts = [each for running in self._running.values() for each in running.processes()]
+        return [*of_hosts, *self._loose_agents]
 
     # -- their APIs
 
@@ -226,6 +238,30 @@ class World:
         self._running[host.label].others.append(process)
         process.start()
         return process
+
+    def run_agent(
+        self,
+        name: str,
+        command: Sequence[str],
+        config: Mapping[str, object],
+        *flags: str,
+        env: Mapping[str, str] | None = None,
+        cwd: Path | None = None,
+        own_session: bool = False,
+    ) -> Process:
+        """Starts an agent that the spec does not describe, on this machine's network. `stop` kills it.
+
+        It gets exactly `config` and `flags`, so the caller chooses its addresses. `agent.json` and
+        `agent.log` are in the subdirectory `name`. A later agent of that name appends to the log.
+        """
+        directory = self.directory / name
+        directory.mkdir(parents=True, exist_ok=True)
+        write_config(directory / "agent.json", config)
+        argv = agent_argv(command, directory / "agent.json", flags)
+        agent = Process(name, argv, directory / "agent.log", env, cwd=cwd, own_session=own_session)
+        self._loose_agents.append(agent)
+        agent.start()
+        return agent
 
     def become(self, host: Host, software: Software) -> None:
         """Makes the host run another program as its agent, from the next start on.

@@ -5,14 +5,11 @@ docs/how-to/testing.md is its manual. The names in `__all__` are public.
 
 from __future__ import annotations
 
-import json
 import sys
-import tempfile
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from proconsul.client import ApiError, Client, ConnectionSettings
@@ -21,6 +18,7 @@ from proconsul.dev.process import Process, end_all
 from proconsul.dev.programs import Programs
 from proconsul.dev.spec import WorldError
 from proconsul.dev.waiting import Missing, until
+from proconsul.dev.world import World
 
 __all__ = ["DevAgent", "running_agent"]
 
@@ -75,13 +73,10 @@ def running_agent(
     `config` has settings as in a configuration file. Raises `WorldError` with the end of the log if the agent
     exits, or has no leader within `ready_s` seconds.
     """
-    with (
-        tempfile.TemporaryDirectory(prefix="proconsul-agent-") as directory,
-        borrowed_ports(len(_PORTS)) as ports,
-    ):
-        agent = _prepare(config or {}, dict(zip(_PORTS, ports, strict=True)), Path(directory))
+    with World.empty() as world, borrowed_ports(len(_PORTS)) as ports:
+        agent = _start(world, config or {}, dict(zip(_PORTS, ports, strict=True)))
         try:
-            _start(agent, ready_s)
+            _wait_until_ready(agent, ready_s)
             try:
                 yield agent
             except Exception:
@@ -98,7 +93,7 @@ def log_sections(fixtures: Iterable[object]) -> Iterator[tuple[str, str]]:
         yield "the agent's log", agent.process.tail(LOG_LINES)
 
 
-def _prepare(config: Mapping[str, Any], free_ports: Mapping[str, int], directory: Path) -> DevAgent:
+def _start(world: World, config: Mapping[str, Any], free_ports: Mapping[str, int]) -> DevAgent:
     ports = {**free_ports, "grpc_tls": -1, **config.get("ports", {})}
     if ports["http"] <= 0:
         raise WorldError("the agent of a test needs HTTP: leave ports.http out")
@@ -108,14 +103,12 @@ def _prepare(config: Mapping[str, Any], free_ports: Mapping[str, int], directory
         tokens = dict(acl.get("tokens", {}))
         token = tokens.get("master") or tokens.setdefault("initial_management", str(uuid.uuid4()))
         settings["acl"] = {**acl, "tokens": {"agent": token, **tokens}}
-    path = directory / "agent.json"
-    path.write_text(json.dumps(settings, default=str), encoding="utf-8")
-    argv = [*Programs().proconsul(), "agent", "-dev", "-config-file", str(path)]
     client = Client(ConnectionSettings(f"{_HOST}:{ports['http']}", token=token))
-    return DevAgent(client, ports, token, Process("agent", argv, directory / "agent.log"))
+    process = world.run_agent("agent", Programs().proconsul(), settings, "-dev", own_session=True)
+    return DevAgent(client, ports, token, process)
 
 
-def _start(agent: DevAgent, ready_s: float) -> None:
+def _wait_until_ready(agent: DevAgent, ready_s: float) -> None:
     client = agent.client.using(timeout_s=ready_s)
 
     def check() -> None:
@@ -127,7 +120,6 @@ def _start(agent: DevAgent, ready_s: float) -> None:
         except ApiError as error:
             raise Missing(str(error)) from None
 
-    agent.process.start()
     try:
         until(check, "the agent is ready", ready_s)
     except WorldError as error:

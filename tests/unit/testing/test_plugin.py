@@ -63,7 +63,10 @@ def test_the_example_passes_in_parallel_whatever_cluster_the_shell_names(
 
 
 @pytest.mark.slow
-def test_a_failure_shows_the_log_and_leaves_nothing_behind(pytester: pytest.Pytester) -> None:
+def test_a_failure_shows_the_log_and_leaves_only_a_copy_of_it(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PROCONSUL_TEST_LOGS", str(pytester.path / "kept"))
     pytester.makepyfile("""
         from pathlib import Path
 
@@ -77,10 +80,13 @@ def test_a_failure_shows_the_log_and_leaves_nothing_behind(pytester: pytest.Pyte
     result.assert_outcomes(failed=1)
     result.stdout.re_match_lines([r"-+ the agent's log -+", r".*\[INFO\]"])
     assert not any(Path(trace).exists() for trace in Path("traces").read_text().splitlines())
+    (log,) = pytester.path.glob("kept/**/agent.log")
+    assert f"The logs are kept in {log.parents[2]}" in result.outlines
 
 
 @pytest.mark.slow
-def test_a_wrong_setting_is_named() -> None:
+def test_a_wrong_setting_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PROCONSUL_TEST_LOGS", str(tmp_path))
     with (
         pytest.raises(WorldError, match=r"(?s)has exited.*data_center"),
         running_agent({"data_center": "a"}),
