@@ -60,7 +60,7 @@ def register(
     call_json(server, "PUT", "/v1/catalog/register", body)
 
 
-class World:
+class Importers:
     """`agents` has the server and the clients of both importers, as "<server>/<agent>"."""
 
     def __init__(self, group: Agents) -> None:
@@ -126,9 +126,9 @@ class World:
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Importers]:
     with closing(Agents(tmp_path_factory.mktemp("imported"))) as group:
-        yield World(group)
+        yield Importers(group)
         assert not [agent.name for agent in group.all if "Traceback" in agent.log()]
 
 
@@ -146,7 +146,7 @@ def resolve(agent: AgentProcess, name: str, type_: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("token", RULES)
-def test_http_has_the_same_rows(world: World, token: str) -> None:
+def test_http_has_the_same_rows(world: Importers, token: str) -> None:
     def get(agent: AgentProcess, path: str) -> Any:
         status, _, text = call(agent, "GET", f"/v1/{path}", None, fixed_id(token))
         tree = normalised(json.loads(text)) if status == 200 else None
@@ -159,7 +159,7 @@ def test_http_has_the_same_rows(world: World, token: str) -> None:
     assert not world.disagreements(lambda agent: {path: get(agent, path) for path in READS})
 
 
-def test_the_overviews_have_the_same_imported_rows(world: World) -> None:
+def test_the_overviews_have_the_same_imported_rows(world: Importers) -> None:
     def imported(agent: AgentProcess, path: str, name: str) -> list[list[str]]:
         rows = agent.get(f"/v1/internal/ui/{path}")
         return sorted([row["PeerName"], row[name]] for row in rows if row.get("PeerName"))
@@ -169,7 +169,7 @@ def test_the_overviews_have_the_same_imported_rows(world: World) -> None:
     assert not world.disagreements(lambda agent: [imported(agent, *pair) for pair in paths.items()])
 
 
-def test_our_agent_reads_the_whole_catalog_of_a_peer_from_both_servers(world: World) -> None:
+def test_our_agent_reads_the_whole_catalog_of_a_peer_from_both_servers(world: Importers) -> None:
     """Consul's agents ignore `?peer` on these routes, but its servers obey the field."""
     paths = "catalog/nodes catalog/service/db catalog/connect/db catalog/node/n1 catalog/node-services/n1"
     for path in f"{paths} health/node/n1 health/checks/db health/state/any".split():
@@ -180,7 +180,7 @@ def test_our_agent_reads_the_whole_catalog_of_a_peer_from_both_servers(world: Wo
         assert '"PeerName": "east"' in json.dumps(ours), path
 
 
-def test_dns_has_the_same_answers(world: World) -> None:
+def test_dns_has_the_same_answers(world: Importers) -> None:
     questions = [(name, type_) for name in NAMES for type_ in ("A", "SRV")] + [
         (name, "A") for name in VIRTUAL
     ]
@@ -189,7 +189,7 @@ def test_dns_has_the_same_answers(world: World) -> None:
     assert not world.disagreements(lambda agent: {str(q): resolve(agent, *q) for q in questions})
 
 
-def test_the_watches_of_all_agents_see_a_new_imported_service(world: World) -> None:
+def test_the_watches_of_all_agents_see_a_new_imported_service(world: Importers) -> None:
     path = "/v1/health/service/new?peer=east"
 
     def follow(agent: AgentProcess, index: int) -> str:

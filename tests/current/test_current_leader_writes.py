@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.interop.agent_support import AgentProcess, Agents, agreed, until
 from tests.interop.mesh_ca_support import accepted
-from tests.interop.quorum_support import Cluster
+from tests.interop.quorum_support import MixedQuorum
 
 
 def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path: Path) -> None:
@@ -16,7 +16,7 @@ def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path:
         return str(row["ServiceTaggedAddresses"]["consul-virtual"]["Address"])
 
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, "coo")  # codespell:ignore coo
+        cluster = MixedQuorum(agents, "coo")  # codespell:ignore coo
         cluster.led_by(ours=True)
         consul = cluster.servers[0]
         leader = cluster.leader()

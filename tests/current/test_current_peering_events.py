@@ -11,7 +11,7 @@ from proconsul.testing.worlds import Software, Worlds
 from tests.e2e.deployments import CURRENT, OURS
 from tests.e2e.e2e_support import leader_of
 from tests.e2e.migration_steps import replace
-from tests.e2e.peered_clusters import DATACENTER, Cluster, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import DATACENTER, PeeringSide, cluster_spec, peered_clusters
 from tests.e2e.peering_events import (
     Calls,
     active_root,
@@ -46,7 +46,7 @@ def test_a_peering_survives_the_migration_there_and_back(worlds: Worlds, role: s
         assert (migrating.peering()["ID"], peer.peering()["ID"]) == before
 
 
-def _migrate(calls: Calls, side: Cluster, software: Software) -> None:
+def _migrate(calls: Calls, side: PeeringSide, software: Software) -> None:
     """Follows docs/how-to/migrating.md. No call may fail while servers are replaced."""
     world = side.world
     leader = leader_of(world, DATACENTER)

@@ -19,7 +19,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployments import CONFIG, CURRENT, OURS, THEIRS
 from tests.interop.agent_support import Agents, current, ready, until
-from tests.interop.quorum_support import Cluster
+from tests.interop.quorum_support import MixedQuorum
 from tests.support.streaming_samples import RECORDING, assert_same_events, record
 
 pytestmark = [
@@ -49,7 +49,7 @@ async def test_rows_are_encoded_as_consul_does(tmp_path: Path) -> None:
 def test_each_program_takes_the_leadership_from_the_other(tmp_path: Path) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, "oc")
+        cluster = MixedQuorum(agents, "oc")
         for _ in range(2):
             leader = cluster.leader()
             follower = next(server for server in cluster.servers if server is not leader)

@@ -19,7 +19,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
-from tests.interop.quorum_support import Cluster
+from tests.interop.quorum_support import MixedQuorum
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
@@ -108,7 +108,7 @@ def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) 
 
 
 def test_a_killed_voter_is_taken_over_under_our_leader(agents: Agents) -> None:
-    cluster = Cluster(agents, "ooc")
+    cluster = MixedQuorum(agents, "ooc")
     cluster.led_by(ours=True)
     server = cluster.servers[2]
     server.put("/v1/kv/k", "1")

@@ -52,7 +52,7 @@ def cluster_spec(
     return WorldSpec(datacenters, log_level="INFO", acl=acl, agent_config=config)
 
 
-class Cluster(Mesh):
+class PeeringSide(Mesh):
     """One side of the peering. `peer` is its name for the other side."""
 
     def __init__(self, world: World, peer: str) -> None:
@@ -96,10 +96,10 @@ class Cluster(Mesh):
         return self.primary.get(f"/v1/health/{endpoint}/{name}", peer=self.peer, passing=1)
 
 
-class Pair:
+class PeeringSides:
     """`east` is the acceptor, and `west` the dialer."""
 
-    def __init__(self, east: Cluster, west: Cluster) -> None:
+    def __init__(self, east: PeeringSide, west: PeeringSide) -> None:
         self.east = east
         self.west = west
         self.worlds = {"east": east.world, "west": west.world}
@@ -127,13 +127,13 @@ class Pair:
 
 
 @contextmanager
-def peered_clusters(worlds: Worlds, east: WorldSpec, west: WorldSpec) -> Iterator[Pair]:
+def peered_clusters(worlds: Worlds, east: WorldSpec, west: WorldSpec) -> Iterator[PeeringSides]:
     """Starts and peers two clusters. Only the gateways' ports are open between them."""
     peers.namespaces()
     first = NetnsNetwork()
     second = NetnsNetwork(beside=first)
     with worlds(east, first) as one, worlds(west, second) as other:
-        pair = Pair(Cluster(one, "west"), Cluster(other, "east"))
+        pair = PeeringSides(PeeringSide(one, "west"), PeeringSide(other, "east"))
         for network, world in ((first, one), (second, other)):
             network.close_firewall()
             gateways_pass(world)

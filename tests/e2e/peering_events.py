@@ -15,7 +15,7 @@ from proconsul.dev.waiting import equals, until
 from proconsul.pki import certs
 from proconsul.pki.certificates import authorities_of, facts_of
 from tests.e2e.e2e_support import leader_of, settles
-from tests.e2e.peered_clusters import DATACENTER, Cluster, Pair
+from tests.e2e.peered_clusters import DATACENTER, PeeringSide, PeeringSides
 
 CALL_INTERVAL_S = 0.1
 _ALL_BUT_ADMIN = [
@@ -27,10 +27,10 @@ _ALL_BUT_ADMIN = [
 class Calls:
     """On each side, `web` calls the peer's `db` by TCP, and its `api` by HTTP except for /admin."""
 
-    def __init__(self, pair: Pair) -> None:
+    def __init__(self, pair: PeeringSides) -> None:
         self.pair = pair
-        self.callers: dict[Cluster, Instance] = {}
-        self.instances: dict[Cluster, list[Instance]] = {}
+        self.callers: dict[PeeringSide, Instance] = {}
+        self.instances: dict[PeeringSide, list[Instance]] = {}
         for side in (pair.east, pair.west):
             side.configure("service-defaults", "api", Protocol="http")
             side.allow("api", "web", Permissions=_ALL_BUT_ADMIN)
@@ -61,7 +61,7 @@ class Calls:
         counter = itertools.count()
         failed: list[str] = []
 
-        def keep_calling(here: Cluster, there: Cluster) -> None:
+        def keep_calling(here: PeeringSide, there: PeeringSide) -> None:
             web = self.callers[here]
             for name in itertools.cycle(("api", "db")):
                 if stop.wait(CALL_INTERVAL_S):
@@ -98,7 +98,7 @@ def _passes(web: Instance, path: str) -> bool:
 
 
 @contextmanager
-def dead_leader(side: Cluster) -> Iterator[None]:
+def dead_leader(side: PeeringSide) -> Iterator[None]:
     """Kills the leader, and starts it again after the block."""
     leader = leader_of(side.world, DATACENTER)
     side.world.agent(leader).kill()
@@ -110,19 +110,19 @@ def dead_leader(side: Cluster) -> Iterator[None]:
     )
 
 
-def active_root(side: Cluster) -> str:
+def active_root(side: PeeringSide) -> str:
     roots = until(partial(side.primary.get, "/v1/connect/ca/roots"))["Roots"]
     return str(next(root["RootCert"] for root in roots if root["Active"]))
 
 
-def rotate_ca(side: Cluster) -> None:
+def rotate_ca(side: PeeringSide) -> None:
     """Gives the mesh's CA a new key."""
     config = side.primary.get("/v1/connect/ca/configuration")
     config["Config"] |= {"PrivateKey": certs.create_ca().key.decode(), "RootCert": ""}
     side.primary.put("/v1/connect/ca/configuration", config)
 
 
-def new_root_is_used(side: Cluster, other: Cluster, old_root: str) -> None:
+def new_root_is_used(side: PeeringSide, other: PeeringSide, old_root: str) -> None:
     """Waits until the peer has the side's new root, and the side's services have certificates under it."""
 
     def all_follow() -> None:
@@ -136,7 +136,7 @@ def new_root_is_used(side: Cluster, other: Cluster, old_root: str) -> None:
     settles(all_follow)
 
 
-def replace_gateway(side: Cluster, other: Cluster) -> None:
+def replace_gateway(side: PeeringSide, other: PeeringSide) -> None:
     """Starts a gateway with new addresses, and retires the old one once nobody sends calls to it."""
     world = side.world
     (old,) = world.gateways(DATACENTER)

@@ -9,13 +9,13 @@ import pytest
 from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
 from tests.e2e.mesh_cases import Case
-from tests.e2e.peered_clusters import Cluster, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import PeeringSide, cluster_spec, peered_clusters
 from tests.e2e.test_cases_of_peers import PeerCase
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
 
-def why(side: Cluster, case: PeerCase, parameter: str) -> str:
+def why(side: PeeringSide, case: PeerCase, parameter: str) -> str:
     """Returns the first cause, and the verdict of the handshake if one was made."""
     query = {"source": case.s1, "destination": case.s2, parameter: side.peer}
     report = side.primary.get("/v1/internal/mesh/why", **query)
@@ -24,7 +24,7 @@ def why(side: Cluster, case: PeerCase, parameter: str) -> str:
     return ", ".join([report["Problem"]["Cause"] if report["Problem"] else "works", *handshakes])
 
 
-def causes(side: Cluster) -> list[str]:
+def causes(side: PeeringSide) -> list[str]:
     [peer] = side.primary.get("/v1/internal/peering-status")["Peers"]
     return [problem["Cause"] for problem in peer["Problems"] if problem["Severity"] != "warning"]
 

@@ -14,7 +14,7 @@ from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Software, Worlds
 from tests.e2e.e2e_support import settles
 from tests.e2e.mesh_cases import assert_served_by
-from tests.e2e.peered_clusters import DATACENTER, Cluster, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import DATACENTER, PeeringSide, cluster_spec, peered_clusters
 from tests.e2e.peering_events import (
     Calls,
     active_root,
@@ -28,7 +28,7 @@ from tests.e2e.transparent_deployment import REFUSED, curl, redirect_traffic
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
-Sides = tuple[Cluster, Cluster]
+Sides = tuple[PeeringSide, PeeringSide]
 
 
 @pytest.fixture(scope="module")
@@ -79,13 +79,13 @@ def test_a_promotion_in_our_federation(calls: Calls) -> None:
     calls.work()
 
 
-def _snapshot(side: Cluster) -> bytes:
+def _snapshot(side: PeeringSide) -> bytes:
     status, _, archive = side.primary.request("GET", "/v1/snapshot")
     assert status == 200
     return archive
 
 
-def _restore(side: Cluster, archive: bytes) -> None:
+def _restore(side: PeeringSide, archive: bytes) -> None:
     status, _, error = side.primary.request("PUT", "/v1/snapshot", archive, 120)
     assert status == 200, error
 

@@ -11,7 +11,7 @@ from proconsul.dev.api import HttpStatusError
 from proconsul.dev.spec import Host
 from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, Worlds
-from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
+from tests.e2e.transparent_deployment import REFUSED, TransparentServices, spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 
@@ -21,14 +21,14 @@ def test_each_setting_changes_the_traffic(worlds: Worlds, tmp_path: Path) -> Non
         defaults = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": 15002}}
         entry = {"Kind": "proxy-defaults", "Name": "global", **defaults}
         world.api(world.host("dc1-s1")).put("/v1/config", entry)
-        deployment = Deployment(world)
+        deployment = TransparentServices(world)
         _inbound(deployment)
         _routes_and_manual_addresses(deployment)
         _destinations(deployment, tmp_path)
         _exclusions(deployment)
 
 
-def _inbound(deployment: Deployment) -> None:
+def _inbound(deployment: TransparentServices) -> None:
     mesh = deployment.mesh
     world = deployment.world
     gets = deployment.gets
@@ -58,12 +58,12 @@ def _inbound(deployment: Deployment) -> None:
     gets("open", url)
 
 
-def _admin(deployment: Deployment) -> str:
+def _admin(deployment: TransparentServices) -> str:
     argv = deployment.web.envoy.argv
     return argv[argv.index("-admin-bind") + 1]
 
 
-def _routes_and_manual_addresses(deployment: Deployment) -> None:
+def _routes_and_manual_addresses(deployment: TransparentServices) -> None:
     mesh = deployment.mesh
     for name in ("api", "front"):
         mesh.configure("service-defaults", name, Protocol="http")
@@ -77,7 +77,7 @@ def _routes_and_manual_addresses(deployment: Deployment) -> None:
     deployment.gets("open", "http://10.96.0.7")
 
 
-def _destinations(deployment: Deployment, directory: Path) -> None:
+def _destinations(deployment: TransparentServices, directory: Path) -> None:
     mesh = deployment.mesh
     gets = deployment.gets
     host = deployment.world.host("dc1-g1")
@@ -118,7 +118,7 @@ def _destinations(deployment: Deployment, directory: Path) -> None:
     gets("outside", url)
 
 
-def _give_name(deployment: Deployment, host: Host, name: str) -> None:
+def _give_name(deployment: TransparentServices, host: Host, name: str) -> None:
     """Lets the host's agent resolve a name to its LAN address, since gateways refuse `localhost`."""
     world = deployment.world
     world.names.records[name] = [host.lan]
@@ -128,7 +128,7 @@ def _give_name(deployment: Deployment, host: Host, name: str) -> None:
     world.start_host(host)
 
 
-def _exclusions(deployment: Deployment) -> None:
+def _exclusions(deployment: TransparentServices) -> None:
     host = deployment.world.host("dc1-g1")
     port = deployment.outsider(host, "excluded")
     for flag in (f"outbound-port={port}", f"outbound-cidr={host.lan}/32", "uid=65534"):
@@ -142,7 +142,7 @@ def _exclusions(deployment: Deployment) -> None:
 
 def test_an_address_that_two_services_claim_is_refused(worlds: Worlds) -> None:
     with worlds(spec(DatacenterSpec("dc1", clients=1))) as world:
-        deployment = Deployment(world, Mode="transparent")
+        deployment = TransparentServices(world, Mode="transparent")
         host = world.host("dc1-s1")
         mesh = deployment.mesh
         port = deployment.outsider(host, "outside")

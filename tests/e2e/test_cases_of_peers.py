@@ -20,13 +20,13 @@ from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
 from tests.e2e.mesh_cases import Case, assert_served_by
 from tests.e2e.nearest_deployment import resolve
-from tests.e2e.peered_clusters import Cluster, Pair, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import PeeringSide, PeeringSides, cluster_spec, peered_clusters
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 
 @pytest.fixture(scope="module")
-def pair(worlds: Worlds) -> Iterator[Pair]:
+def pair(worlds: Worlds) -> Iterator[PeeringSides]:
     with peered_clusters(worlds, cluster_spec(), cluster_spec()) as pair:
         yield pair
 
@@ -34,7 +34,7 @@ def pair(worlds: Worlds) -> Iterator[Pair]:
 class PeerCase:
     """The services of one test: `s1` calls from `here`, and `there` exports `s2`."""
 
-    def __init__(self, here: Cluster, there: Cluster, local: Case, remote: Case) -> None:
+    def __init__(self, here: PeeringSide, there: PeeringSide, local: Case, remote: Case) -> None:
         self.here = here
         self.there = there
         self.local = local
@@ -105,27 +105,27 @@ class PeerCase:
         return [self.here.client(host, port) for port in ports]
 
 
-def _case(here: Cluster, there: Cluster) -> Iterator[PeerCase]:
+def _case(here: PeeringSide, there: PeeringSide) -> Iterator[PeerCase]:
     with Case(there) as remote, Case(here) as local:
         yield PeerCase(here, there, local, remote)
 
 
 @pytest.fixture
-def case(pair: Pair) -> Iterator[PeerCase]:
+def case(pair: PeeringSides) -> Iterator[PeerCase]:
     """The acceptor calls the dialer, as in Consul's cases."""
     yield from _case(pair.east, pair.west)
 
 
 @pytest.fixture(params=["acceptor calls", "dialer calls"])
-def either(pair: Pair, request: pytest.FixtureRequest) -> Iterator[PeerCase]:
+def either(pair: PeeringSides, request: pytest.FixtureRequest) -> Iterator[PeerCase]:
     yield from _case(*pair.directions[request.param_index])
 
 
-def _gateway(side: Cluster) -> EnvoyAdmin:
+def _gateway(side: PeeringSide) -> EnvoyAdmin:
     return EnvoyAdmin(side.world.envoy_admin(side.world.gateways()[0]))
 
 
-def _connections(side: Cluster, cluster: str) -> int:
+def _connections(side: PeeringSide, cluster: str) -> int:
     """Counts the connections of the side's gateway to the clusters that match."""
     return sum(_gateway(side).stats(rf"^cluster\.{cluster}.*\.upstream_cx_total$").values())
 
@@ -146,7 +146,7 @@ def _is_split(case: PeerCase, client: Api) -> None:
     settles(both_answer)
 
 
-def test_case_cross_peer_control_plane_mgw(pair: Pair) -> None:
+def test_case_cross_peer_control_plane_mgw(pair: PeeringSides) -> None:
     pair.changes_flow()
     for side in (pair.east, pair.west):
         assert _connections(side, r"server\.primary\.peering") > 0
@@ -289,7 +289,7 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
 
 
 def test_a_deletion_ends_open_connections_and_removes_all_imports(
-    pair: Pair, case: PeerCase
+    pair: PeeringSides, case: PeerCase
 ) -> None:
     remote = f"remote-{case.s2}"
     case.serve_there(case.s2, case.s1, case.local.gateway_name)

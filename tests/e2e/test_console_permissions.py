@@ -18,7 +18,7 @@ from proconsul.pki import agent_ca
 from tests.e2e.console_browser import PHONE, Console, chromium, tab
 from tests.interop.acl_support import MASTER, call_json
 from tests.interop.agent_support import OURS, Agents, until
-from tests.interop.documented_world import DocumentedWorld
+from tests.interop.documented_world import DocumentedObjects
 from tests.support import peers
 from tests.support.blocking import run_blocking
 
@@ -60,8 +60,8 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
 
 
 @pytest.fixture(scope="module")
-def world(agents: Agents) -> DocumentedWorld:
-    world = DocumentedWorld(agents)
+def world(agents: Agents) -> DocumentedObjects:
+    world = DocumentedObjects(agents)
     for path in ("kv/:key", "config", "acl/auth-method", "acl/binding-rule"):
         world.run(f"PUT /v1/{path}")
     world.run("POST /v1/peering/token")
@@ -72,13 +72,13 @@ def world(agents: Agents) -> DocumentedWorld:
 
 
 @pytest.fixture(scope="module")
-def browser(world: DocumentedWorld) -> Iterator[Browser]:
+def browser(world: DocumentedObjects) -> Iterator[Browser]:
     with chromium() as running:
         yield running
 
 
 def signed_in(
-    browser: Browser, world: DocumentedWorld, rules: str = ""
+    browser: Browser, world: DocumentedObjects, rules: str = ""
 ) -> AbstractContextManager[Console]:
     """Opens a tab with a token that has these rules, by default with the management token."""
     secret = MASTER
@@ -120,7 +120,7 @@ def reachable_screens(console: Console) -> list[str]:
 
 
 def test_each_name_gets_the_buttons_that_its_rule_allows(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     rules = """key_prefix "app/" { policy = "write" }
         key "app/fixed" { policy = "read" }
@@ -140,7 +140,7 @@ def test_each_name_gets_the_buttons_that_its_rule_allows(
 
 @pytest.mark.extended
 def test_a_viewer_can_read_every_screen_of_its_menu_and_is_offered_no_change(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     with signed_in(browser, world, viewer_rules()) as console:
         console.visit("")
@@ -153,7 +153,7 @@ def test_a_viewer_can_read_every_screen_of_its_menu_and_is_offered_no_change(
 
 @pytest.mark.extended
 def test_every_change_is_offered_to_a_manager_and_none_to_a_reader_of_everything(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     with signed_in(browser, world) as console:
         for address, changes in CHANGES.items():
@@ -165,7 +165,7 @@ def test_every_change_is_offered_to_a_manager_and_none_to_a_reader_of_everything
 
 @pytest.mark.extended
 def test_eight_entries_lead_to_all_screens_on_a_phone(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     with signed_in(browser, world) as console:
         console.visit("machines")
@@ -187,7 +187,7 @@ def test_without_acls_all_is_offered_except_their_screens(browser: Browser, agen
 
 @pytest.mark.extended
 def test_a_new_site_is_invited_only_with_its_trust(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     meta = {"consul-wan-federation": "1"}
     gateway = {"Kind": "mesh-gateway", "Service": "mesh-gateway", "Port": 1, "Meta": meta}
@@ -210,7 +210,7 @@ def test_a_new_site_is_invited_only_with_its_trust(
 
 
 @pytest.mark.extended
-def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: DocumentedWorld) -> None:
+def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: DocumentedObjects) -> None:
     with signed_in(browser, world) as console:
         console.visit("machines")
         expect(console.row("app1")).to_contain_text(f"{world.client.address}{VERSION}Connected")
@@ -239,7 +239,7 @@ def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: Documen
 
 @pytest.mark.extended
 def test_the_refusals_of_the_command_hold_in_the_console(
-    browser: Browser, world: DocumentedWorld
+    browser: Browser, world: DocumentedObjects
 ) -> None:
     refusals = {"server1": "is the last server of dc1", "app1": "run this on another machine"}
     with signed_in(browser, world) as console:

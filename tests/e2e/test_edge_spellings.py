@@ -112,7 +112,7 @@ def handlers_of(address: Address, line: str, host: str = "a.test") -> set[str]:
 
 
 @dataclass
-class ProtectedSites:
+class ProtectedServers:
     """Each server has a port of its own at the edge."""
 
     edge: EdgeSite
@@ -155,10 +155,10 @@ class ProtectedSites:
 
 
 @pytest.fixture(scope="module")
-def sites(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProtectedSites]:
+def sites(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProtectedServers]:
     folder = tmp_path_factory.mktemp("spellings")
     with running_edge(worlds, folder) as edge, ExitStack() as stack:
-        sites = ProtectedSites(edge)
+        sites = ProtectedServers(edge)
         for name in "pq":
             edge.configure("jwt-provider", name, **provider(name))
         for name in SERVERS:
@@ -174,7 +174,7 @@ def sites(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         assert set(edge.admin.stats("update_rejected").values()) == {0}
 
 
-def assert_no_bypass(sites: ProtectedSites, server: str, count: int) -> None:
+def assert_no_bypass(sites: ProtectedServers, server: str, count: int) -> None:
     for handler in HANDLERS:
         lines = [f"GET {target}" for target in spellings_of(handler, count)]
         lines += (f"{start}{handler}" for start in ("HEAD ", "get ", "GET http://a.test"))
@@ -189,13 +189,13 @@ def assert_no_bypass(sites: ProtectedSites, server: str, count: int) -> None:
 @pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("server", SERVERS)
 def test_no_spelling_of_a_path_reaches_a_protected_handler(
-    sites: ProtectedSites, server: str, count: int
+    sites: ProtectedServers, server: str, count: int
 ) -> None:
     assert_no_bypass(sites, server, count)
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_no_spelling_of_a_host_passes_its_denial(sites: ProtectedSites, server: str) -> None:
+def test_no_spelling_of_a_host_passes_its_denial(sites: ProtectedServers, server: str) -> None:
     requests = [("GET /", host) for host in host_spellings_of(STAFF_HOST)]
     absolute = [(f"GET http://{host}/", "a.test") for _, host in requests]
 
@@ -208,7 +208,7 @@ def test_no_spelling_of_a_host_passes_its_denial(sites: ProtectedSites, server: 
     assert send_by_http2(public, "GET /", headers={"host": STAFF_HOST}).handler != STAFF_HOST
 
 
-def test_no_spelling_of_a_host_passes_its_jwt(sites: ProtectedSites) -> None:
+def test_no_spelling_of_a_host_passes_its_jwt(sites: ProtectedServers) -> None:
     hosts = ("a.test", *host_spellings_of("jwt.test"))
     assert [host for host in hosts if handlers_of(sites.public["express"], "GET /", host)] == [
         "a.test"
@@ -216,7 +216,7 @@ def test_no_spelling_of_a_host_passes_its_jwt(sites: ProtectedSites) -> None:
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_no_spelling_of_a_query_passes_its_jwt(sites: ProtectedSites, server: str) -> None:
+def test_no_spelling_of_a_query_passes_its_jwt(sites: ProtectedServers, server: str) -> None:
     lines = [f"GET /do?{query}" for query in query_spellings_of("job", "purge")]
     assert sum(send(sites.direct[server], line).handler == "purge" for line in lines) > 6
     assert [line for line in lines if "purge" in handlers_of(sites.public[server], line)] == []
@@ -235,13 +235,13 @@ def test_no_spelling_of_a_query_passes_its_jwt(sites: ProtectedSites, server: st
     ],
 )
 def test_each_protection_responds_with_its_own_status(
-    sites: ProtectedSites, target: str, host: str, status: int
+    sites: ProtectedServers, target: str, host: str, status: int
 ) -> None:
     assert send(sites.public["express"], f"GET {target}", host).status == status
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedSites, server: str) -> None:
+def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedServers, server: str) -> None:
     public = sites.public[server]
     for target in ORDINARY:
         assert send(public, f"GET {target}") == (200, "open", target)
@@ -253,7 +253,7 @@ def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedSites, serv
 
 @pytest.mark.extended
 @pytest.mark.parametrize("slashes", ["KEEP_UNCHANGED", "UNESCAPE_AND_FORWARD"])
-def test_a_sidecar_that_normalises_opens_nothing(sites: ProtectedSites, slashes: str) -> None:
+def test_a_sidecar_that_normalises_opens_nothing(sites: ProtectedServers, slashes: str) -> None:
     """The first setting is how the sidecars of release 0.2.0 rewrite paths."""
     normalization = {"RequestNormalization": {"PathWithEscapedSlashesAction": slashes}}
     sites.edge.configure("mesh", "mesh", HTTP={"Incoming": normalization})
@@ -271,7 +271,7 @@ def test_a_sidecar_that_normalises_opens_nothing(sites: ProtectedSites, slashes:
     "hides_certificate", [False, pytest.param(True, marks=pytest.mark.extended)]
 )
 def test_only_verified_claims_reach_an_application(
-    sites: ProtectedSites, hides_certificate: bool
+    sites: ProtectedServers, hides_certificate: bool
 ) -> None:
     edge = sites.edge
     name = "hidden" if hides_certificate else "shown"

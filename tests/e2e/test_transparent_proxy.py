@@ -6,14 +6,14 @@ import pytest
 
 from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import DatacenterSpec, Worlds
-from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
+from tests.e2e.transparent_deployment import REFUSED, TransparentServices, spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 
 
 def test_curl_calls_a_service_by_name_and_fails_over_to_another_datacenter(worlds: Worlds) -> None:
     with worlds(spec(DatacenterSpec("dc1", clients=1), DatacenterSpec("dc2"))) as world:
-        deployment = Deployment(world, Mode="transparent")
+        deployment = TransparentServices(world, Mode="transparent")
         mesh = deployment.mesh
         url = "http://api.virtual.consul"
 

@@ -40,7 +40,7 @@ def curl(world: World, host: Host, *arguments: str) -> str:
     return json.loads(done.stdout)["name"] if done.stdout.startswith("{") else done.stdout
 
 
-class Deployment:
+class TransparentServices:
     """`web` runs on `dc1-c1`. Its registration names no upstream."""
 
     def __init__(self, world: World, **proxy: object) -> None:

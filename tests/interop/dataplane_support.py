@@ -40,7 +40,7 @@ NODE_ID = "aaaaaaaa-2222-3333-4444-555555555555"
 
 
 @dataclass
-class Site:
+class DataplaneServer:
     server: AgentProcess
     channel: grpc.Channel
     ca_file: str
@@ -82,7 +82,7 @@ class Site:
 
 
 @contextmanager
-def running_site(command: tuple[str, ...], path: Path, **config: Any) -> Iterator[Site]:
+def running_site(command: tuple[str, ...], path: Path, **config: Any) -> Iterator[DataplaneServer]:
     files = TestAuthority(path).server("s1", "dc1")
     tls = {"defaults": {"ca_file": files.ca, "cert_file": files.certificate, "key_file": files.key}}
     # Consul 1.16 negotiates no ALPN protocol, on which grpcio insists.
@@ -106,7 +106,7 @@ def running_site(command: tuple[str, ...], path: Path, **config: Any) -> Iterato
             else grpc.insecure_channel
         )
         with connect(f"{server.address}:8502", options=options) as channel:
-            site = Site(server, channel, files.ca)
+            site = DataplaneServer(server, channel, files.ca)
             config = site.issuer.config() | {"JWTSupportedAlgs": ["ES256"]}
             site.put("acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": config})
             rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}"}
@@ -119,7 +119,7 @@ def dns_query(name: str) -> bytes:
     return dns.encode(7, dns.RD, dns.Question(dns.name_of(name), dns.A, 1))
 
 
-def transcript(site: Site) -> dict[str, Any]:
+def transcript(site: DataplaneServer) -> dict[str, Any]:
     """Calls each method with good and bad requests and tokens, and returns the outcomes by name."""
     site.put(
         "config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"a": [1, {"b": "c"}]}}

@@ -85,7 +85,7 @@ def rule_of(permission: str) -> str:
     return f'{resource} "{SUBJECTS[subject]}" {{ policy = "{access}" }}'
 
 
-class DocumentedWorld:
+class DocumentedObjects:
     def __init__(self, agents: Agents, command: tuple[str, ...] = OURS) -> None:
         self._issuer = Issuer()
         self._tokens: dict[tuple[str, ...], str] = {}

@@ -31,7 +31,7 @@ from proconsul.dev.waiting import WaitTimeoutError
 from proconsul.interfaces.http.operation import ApiOperation
 from tests.interop.acl_support import MASTER
 from tests.interop.agent_support import OURS, Agents
-from tests.interop.documented_world import ONLY_ON_SERVERS, OPERATIONS, STREAMS, DocumentedWorld
+from tests.interop.documented_world import ONLY_ON_SERVERS, OPERATIONS, STREAMS, DocumentedObjects
 from tests.support.openapi import close_objects
 
 LEFT_OUT = (*STREAMS, "/v1/agent/leave")
@@ -50,7 +50,7 @@ TRACEBACK = re.compile(r"Traceback \(most recent call last\):\n(?: .*\n)*.*")
 class OpenApiFuzzer:
     """Collects `faults`, and counts the requests and successes of each operation."""
 
-    def __init__(self, world: DocumentedWorld, seed: int, examples: int) -> None:
+    def __init__(self, world: DocumentedObjects, seed: int, examples: int) -> None:
         self._world = world
         self._seed = seed
         self._examples = examples
@@ -186,7 +186,7 @@ def main() -> None:
     providers._get_local_constants = lambda: providers._local_constants
     command = (sys.executable, "-c", options.agent) if options.agent else OURS
     with closing(Agents(options.folder)) as agents:
-        fuzzer = OpenApiFuzzer(DocumentedWorld(agents, command), options.seed, options.examples)
+        fuzzer = OpenApiFuzzer(DocumentedObjects(agents, command), options.seed, options.examples)
         try:
             for operation in sorted(OPERATIONS.values(), key=_order):
                 if operation.path not in LEFT_OUT and re.match(options.only, operation.id):

@@ -27,7 +27,7 @@ STATE = (
 )  # fmt: skip
 
 
-class Cluster:
+class MixedQuorum:
     """Servers by name, on addresses of their own, that expect each other."""
 
     def __init__(
@@ -190,7 +190,9 @@ def write_what_only_real_ones_write(server: AgentProcess, tag: str) -> None:
     server.put("/v1/event/fire/e", b"x")
 
 
-def write_by_its_own(cluster: Cluster, tag: str, among: list[AgentProcess] | None = None) -> None:
+def write_by_its_own(
+    cluster: MixedQuorum, tag: str, among: list[AgentProcess] | None = None
+) -> None:
     """What a real leader can write, if one leads."""
     leader = cluster.leader(among)
     if not leader.ours:

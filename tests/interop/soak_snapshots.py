@@ -18,7 +18,7 @@ from proconsul.dev.world import World
 from tests.e2e.console_browser import Console, chromium
 from tests.interop.acl_support import cli
 from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until
-from tests.interop.quorum_support import Cluster, insist
+from tests.interop.quorum_support import MixedQuorum, insist
 from tests.interop.snapshots_support import (
     keep_changing,
     listed,
@@ -72,7 +72,7 @@ def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
 def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -> None:
     settings = {"local_storage": {"path": str(tmp_path / "shared")}, "snapshot": {"retain": 1}}
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, "ooo", snapshot_agent=settings)
+        cluster = MixedQuorum(agents, "ooo", snapshot_agent=settings)
         cluster.settled()
         client = ready(agents.client(OURS, "client", *cluster.servers))
         first = next_good(client)
@@ -112,7 +112,7 @@ def test_the_console_shows_missing_failing_and_good_snapshots(tmp_path: Path) ->
 
 def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, "too", snapshot_agent={"snapshot": {"interval": "3s"}})
+        cluster = MixedQuorum(agents, "too", snapshot_agent={"snapshot": {"interval": "3s"}})
         cluster.led_by(ours=True)
         theirs, ours, _ = cluster.servers
         first = next_good(ours)

@@ -35,7 +35,7 @@ pytestmark = needs_consul
 
 
 @dataclass(frozen=True)
-class Pair:
+class ServerAndClient:
     """A server and a client agent that has joined it."""
 
     agents: Agents
@@ -76,7 +76,7 @@ def certificate(path: Path, role: str) -> dict[str, str]:
 )
 def pair(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Pair]:
+) -> Iterator[ServerAndClient]:
     path = tmp_path_factory.mktemp("pair")
     first, second = (OURS, THEIRS) if request.param.startswith("ours") else (THEIRS, OURS)
     agents = Agents(path)
@@ -95,12 +95,12 @@ def pair(
         )  # fmt: skip
         ready(server)
         ready(client)
-        yield Pair(agents, server, client)
+        yield ServerAndClient(agents, server, client)
     finally:
         agents.close()
 
 
-def test_members_and_catalog(pair: Pair) -> None:
+def test_members_and_catalog(pair: ServerAndClient) -> None:
     def synced() -> bool:
         node = pair.same("/v1/catalog/node/cli")["Node"]
         assert node["Address"] == pair.client.address
@@ -122,7 +122,7 @@ def test_members_and_catalog(pair: Pair) -> None:
     pair.same("/v1/operator/raft/configuration")
 
 
-def test_keys_through_the_client(pair: Pair) -> None:
+def test_keys_through_the_client(pair: ServerAndClient) -> None:
     client = pair.client
     assert client.put("/v1/kv/k/a?flags=42", b"one") is True
     assert client.put("/v1/kv/k/b", b"\x00\xff") is True
@@ -141,7 +141,7 @@ def test_keys_through_the_client(pair: Pair) -> None:
     assert [agent.request("GET", "/v1/kv/k?recurse")[0] for agent in pair.both] == [404, 404]
 
 
-def test_transactions_through_a_real_agent(pair: Pair) -> None:
+def test_transactions_through_a_real_agent(pair: ServerAndClient) -> None:
     real = next(agent for agent in pair.both if not agent.ours)
     write = {"KV": {"Verb": "set", "Key": "txn/a", "Value": "b25l"}}
     read = {"KV": {"Verb": "get", "Key": "txn/a"}}
@@ -156,7 +156,7 @@ def test_transactions_through_a_real_agent(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("requested", [0, 1])
-def test_a_blocking_query_wakes(pair: Pair, requested: int) -> None:
+def test_a_blocking_query_wakes(pair: ServerAndClient, requested: int) -> None:
     reader = pair.both[requested]
     writer = pair.both[1 - requested]
     key = f"blocked-{requested}"
@@ -200,7 +200,7 @@ def status_of(agent: AgentProcess, service: str) -> dict[str, str]:
     return {c["CheckID"]: c["Status"] for c in instance["Checks"]}
 
 
-def test_services_and_checks_of_the_client(pair: Pair) -> None:
+def test_services_and_checks_of_the_client(pair: ServerAndClient) -> None:
     client = pair.client
     client.put("/v1/agent/service/register", WEB)
     client.put("/v1/agent/check/register", {"Name": "disk", "TTL": "10m", "Notes": "n"})
@@ -227,7 +227,7 @@ def test_services_and_checks_of_the_client(pair: Pair) -> None:
     until(lambda: len(pair.server.get("/v1/health/node/cli")) == 1)
 
 
-def test_the_catalog_is_corrected(pair: Pair) -> None:
+def test_the_catalog_is_corrected(pair: ServerAndClient) -> None:
     """What others write of the client's node is undone by it, and nothing is sent twice."""
     server, client = pair.both
     client.put("/v1/agent/service/register", GATEWAY)
@@ -265,7 +265,7 @@ def test_the_catalog_is_corrected(pair: Pair) -> None:
 
 # Waiting for failures to be detected takes long, and TLS has no part in it.
 @pytest.mark.parametrize("pair", ["ours-theirs", "theirs-ours"], indirect=True, scope="module")
-def test_kill_and_leave_of_the_client(pair: Pair) -> None:
+def test_kill_and_leave_of_the_client(pair: ServerAndClient) -> None:
     server, client = pair.both
     client.stop()
     until(lambda: server.members()["cli"] == 4)
@@ -307,7 +307,7 @@ HARMLESS = (
 )  # fmt: skip
 
 
-def test_nobody_complains(pair: Pair) -> None:
+def test_nobody_complains(pair: ServerAndClient) -> None:
     """Last: whatever the real program calls of ours is there."""
     for agent in pair.both:
         lines = [x for x in agent.complaints() if not any(h in x for h in HARMLESS)]

@@ -23,7 +23,7 @@ from tests.support.certs import TestAuthority
 pytestmark = needs_consul
 
 
-class Mesh(NamedTuple):
+class ProxiedServices(NamedTuple):
     """`web` and `db` have built-in proxies. Calls are denied by default, and `web` may call `db`."""
 
     machine: Machine
@@ -61,7 +61,7 @@ class Mesh(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProxiedServices]:
     tokens = dict.fromkeys(("master", "default"), "root")
     agent = Agents(tmp_path_factory.mktemp("agents")).server(
         OURS, "s1", ports={"dns": -1, "grpc": 8502}, connect={"enabled": True},
@@ -71,7 +71,9 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
         machine.callback(agent.stop)
         ready(agent)
         application = machine.application(echo)
-        mesh = Mesh(machine, application, machine.register("db", application), machine.port())
+        mesh = ProxiedServices(
+            machine, application, machine.register("db", application), machine.port()
+        )
         machine.register("web", application, Upstreams=[machine.upstream("db", mesh.web_to_db)])
         mesh.start("proxy", "db")
         mesh.start("proxy", "web")
@@ -80,7 +82,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
         yield mesh
 
 
-def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: Mesh) -> None:
+def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: ProxiedServices) -> None:
     connection = mesh.machine.connected(mesh.web_to_db)
     data = os.urandom(20_000_000)
     with ThreadPoolExecutor() as pool, connection.makefile("rb") as responses:
@@ -90,13 +92,15 @@ def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: Mesh) 
         assert received.result() == data + b"bye"
 
 
-def test_callers_need_a_certificate_of_the_mesh(mesh: Mesh, tmp_path: Path) -> None:
+def test_callers_need_a_certificate_of_the_mesh(mesh: ProxiedServices, tmp_path: Path) -> None:
     foreign = TestAuthority(tmp_path).server("s1", "dc1")
     assert not echoes(mesh.secured())
     assert not echoes(mesh.secured(foreign.certificate, foreign.key))
 
 
-def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFixture[str]) -> None:
+def test_settings_that_need_envoy_are_named(
+    mesh: ProxiedServices, capfd: pytest.CaptureFixture[str]
+) -> None:
     machine = mesh.machine
     output: list[str] = []
     tls = {"Incoming": {"TLSMinVersion": "TLSv1_2"}}
@@ -123,7 +127,7 @@ def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFix
     )
 
 
-def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: Mesh) -> None:
+def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: ProxiedServices) -> None:
     machine = mesh.machine
     config = {"GrpcService": {"Target": {"URI": "127.0.0.1:9191"}}}
     authorizer = {"Name": "builtin/ext-authz", "Arguments": {"Config": config}}
@@ -136,7 +140,7 @@ def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: Mesh) -> None:
     machine.connected(mesh.web_to_db)
 
 
-def test_a_disconnect_closes_the_allowed_connections_that_it_names(mesh: Mesh) -> None:
+def test_a_disconnect_closes_the_allowed_connections_that_it_names(mesh: ProxiedServices) -> None:
     connection = mesh.machine.connected(mesh.web_to_db)
     mesh.intention("disconnect", "web", "*")
     until(lambda: not echoes(connection))
@@ -146,7 +150,9 @@ def test_a_disconnect_closes_the_allowed_connections_that_it_names(mesh: Mesh) -
     assert echoes(connection)
 
 
-def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:
+def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(
+    mesh: ProxiedServices,
+) -> None:
     machine = mesh.machine
     api_to_db = mesh.machine.port()
     machine.register("api", mesh.application, Upstreams=[machine.upstream("db", api_to_db)])
@@ -163,7 +169,9 @@ def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: 
     assert echoes(bystander)
 
 
-def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(mesh: Mesh) -> None:
+def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(
+    mesh: ProxiedServices,
+) -> None:
     machine = mesh.machine
     port = mesh.machine.port()
     machine.register("old", mesh.application, Upstreams=[machine.upstream("db", port)])
@@ -176,12 +184,12 @@ def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(m
     mesh.intention("delete", "*", "*")
 
 
-def test_an_upstream_may_be_a_prepared_query(mesh: Mesh) -> None:
+def test_an_upstream_may_be_a_prepared_query(mesh: ProxiedServices) -> None:
     mesh.machine.agent.request("POST", "/v1/query", {"Name": "near", "Service": {"Service": "db"}})
     mesh.machine.connected(mesh.web_to("near", DestinationType="prepared_query"))
 
 
-def test_an_upstream_follows_a_redirect_to_a_subset(mesh: Mesh) -> None:
+def test_an_upstream_follows_a_redirect_to_a_subset(mesh: ProxiedServices) -> None:
     def redirect(service_filter: str) -> None:
         subsets = {"v1": {"Filter": service_filter}}
         for entry in (
@@ -197,7 +205,9 @@ def test_an_upstream_follows_a_redirect_to_a_subset(mesh: Mesh) -> None:
     assert not echoes(mesh.machine.dial(port))
 
 
-def test_dial_reaches_an_envoy_with_half_close_once_an_intention_allows_it(mesh: Mesh) -> None:
+def test_dial_reaches_an_envoy_with_half_close_once_an_intention_allows_it(
+    mesh: ProxiedServices,
+) -> None:
     machine = mesh.machine
     machine.register("ssh", mesh.application)
     mesh.start("envoy", "ssh")
@@ -220,7 +230,9 @@ def test_dial_reaches_an_envoy_with_half_close_once_an_intention_allows_it(mesh:
     assert allowed.stdout == data + b"bye"
 
 
-def test_an_instance_with_the_certificate_of_another_service_is_refused(mesh: Mesh) -> None:
+def test_an_instance_with_the_certificate_of_another_service_is_refused(
+    mesh: ProxiedServices,
+) -> None:
     machine = mesh.machine
     native = {"Service": "bank", "Port": mesh.db_public, "Connect": {"Native": True}}
     machine.agent.put(
@@ -230,7 +242,7 @@ def test_an_instance_with_the_certificate_of_another_service_is_refused(mesh: Me
 
 
 def test_calls_outlast_the_agent_and_the_new_certificate_that_its_restart_brings(
-    mesh: Mesh,
+    mesh: ProxiedServices,
 ) -> None:
     connection = mesh.machine.connected(mesh.web_to_db)
     before = mesh.secured().getpeercert(binary_form=True)

@@ -29,7 +29,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
-from tests.interop.quorum_support import Cluster, term_of
+from tests.interop.quorum_support import MixedQuorum, term_of
 from tests.support.trees import alike_in_1_8
 
 pytestmark = [*needs_consul, pytest.mark.timeout(360), pytest.mark.extended]
@@ -55,10 +55,10 @@ TARGETS = (
 
 
 @dataclass
-class Deployment:
+class QuorumAndClients:
     """Three servers of one kind, a client agent of each."""
 
-    cluster: Cluster
+    cluster: MixedQuorum
     real: AgentProcess
     mine: AgentProcess
 
@@ -70,10 +70,10 @@ class Deployment:
 @pytest.fixture(scope="module", params=["ooo", "ttt"])
 def deployment(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Deployment]:
+) -> Iterator[QuorumAndClients]:
     agents = Agents(tmp_path_factory.mktemp("deployment"))
     try:
-        cluster = Cluster(agents, request.param, raft_multiplier=3)
+        cluster = MixedQuorum(agents, request.param, raft_multiplier=3)
         cluster.settled()
         clients = [
             agents.client(
@@ -84,12 +84,12 @@ def deployment(
         for client in clients:
             ready(client)
             until(partial(client.get, "/v1/health/service/consul?passing"))
-        yield Deployment(cluster, *clients)
+        yield QuorumAndClients(cluster, *clients)
     finally:
         agents.close()
 
 
-def test_registrations_look_alike(deployment: Deployment) -> None:
+def test_registrations_look_alike(deployment: QuorumAndClients) -> None:
     for client in deployment.clients:
         client.put("/v1/agent/service/register", WEB)
         client.put("/v1/agent/check/register", {"Name": "disk", "TTL": "10m", "Status": "warning"})
@@ -131,7 +131,7 @@ def _nameless(value: Any) -> Any:
     return value
 
 
-def test_clients_respond_as_servers_do(deployment: Deployment) -> None:
+def test_clients_respond_as_servers_do(deployment: QuorumAndClients) -> None:
     leader = deployment.cluster.leader()
 
     def same(target: str) -> bool:
@@ -195,7 +195,7 @@ class Load:
 
 
 @contextmanager
-def under_load(deployment: Deployment) -> Iterator[tuple[Load, Load]]:
+def under_load(deployment: QuorumAndClients) -> Iterator[tuple[Load, Load]]:
     loads = Load(deployment.mine), Load(deployment.real)
     end = threading.Event()
 
@@ -220,7 +220,7 @@ def under_load(deployment: Deployment) -> Iterator[tuple[Load, Load]]:
             thread.join()
 
 
-def test_servers_come_and_go(deployment: Deployment) -> None:
+def test_servers_come_and_go(deployment: QuorumAndClients) -> None:
     cluster = deployment.cluster
     first_term = term_of(cluster.leader())
     with under_load(deployment) as (mine, real):

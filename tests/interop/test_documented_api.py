@@ -23,7 +23,7 @@ from scripts.references.entries import KINDS_FILE
 from scripts.references.metrics import as_glob, metrics
 from tests.interop.acl_support import MASTER, acl_ready, call
 from tests.interop.agent_support import ROOT, Agents, until
-from tests.interop.documented_world import OPERATIONS, STREAMS, SUBJECTS, DocumentedWorld, Reply
+from tests.interop.documented_world import OPERATIONS, STREAMS, SUBJECTS, DocumentedObjects, Reply
 from tests.support.openapi import described, violations
 
 REFUSED_FOR_ANOTHER_REASON = {
@@ -52,9 +52,9 @@ READS = [name for name in OPERATIONS if name.startswith("GET ")]
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedWorld]:
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedObjects]:
     with closing(Agents(tmp_path_factory.mktemp("documented"))) as agents:
-        yield DocumentedWorld(agents)
+        yield DocumentedObjects(agents)
 
 
 def weakened(permissions: list[str]) -> Iterator[list[str]]:
@@ -87,7 +87,7 @@ def check_schema(name: str, reply: Reply) -> None:
         )
 
 
-def check_permissions(world: DocumentedWorld, name: str) -> None:
+def check_permissions(world: DocumentedObjects, name: str) -> None:
     operation = OPERATIONS[name]
     needs = operation.needs
     filtered = operation.filtered_by
@@ -120,13 +120,13 @@ def check_permissions(world: DocumentedWorld, name: str) -> None:
 
 @pytest.mark.parametrize("name", [name for name in OPERATIONS if name not in DISRUPTIVE])
 def test_a_route_needs_exactly_its_documented_permissions(
-    world: DocumentedWorld, name: str
+    world: DocumentedObjects, name: str
 ) -> None:
     check_permissions(world, name)
 
 
 @pytest.mark.parametrize("name", READS)
-def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name: str) -> None:
+def test_a_read_supports_its_documented_parameters(world: DocumentedObjects, name: str) -> None:
     target, _ = world.prepare(OPERATIONS[name])
     supports = OPERATIONS[name].supports
 
@@ -149,7 +149,7 @@ def test_a_read_supports_its_documented_parameters(world: DocumentedWorld, name:
         until(blocks, timeout_s=30)
 
 
-def test_parameters_that_change_a_response_have_its_schema(world: DocumentedWorld) -> None:
+def test_parameters_that_change_a_response_have_its_schema(world: DocumentedObjects) -> None:
     for name, operation in OPERATIONS.items():
         for parameter in described(operation)["parameters"]:
             if "x-returns" in parameter:
@@ -162,7 +162,7 @@ def test_parameters_that_change_a_response_have_its_schema(world: DocumentedWorl
                 check_schema(name, reply)
 
 
-def test_the_examples_of_filters_are_accepted(world: DocumentedWorld) -> None:
+def test_the_examples_of_filters_are_accepted(world: DocumentedObjects) -> None:
     page = (ROOT / "docs/reference/http-api.md").read_text(encoding="utf-8")
     table = page.partition("| Expression |")[2].partition("\n\n")[0]
     expressions = re.findall("`(.+?)`", table)
@@ -172,7 +172,7 @@ def test_the_examples_of_filters_are_accepted(world: DocumentedWorld) -> None:
 
 
 def test_each_kind_of_entry_needs_exactly_its_documented_permissions(
-    world: DocumentedWorld,
+    world: DocumentedObjects,
 ) -> None:
     world.admin("DELETE config/exported-services/default")  # it would restrict the resolver of web
     for name, kind in markdown.read(KINDS_FILE).items():
@@ -189,7 +189,7 @@ def test_each_kind_of_entry_needs_exactly_its_documented_permissions(
 
 
 def test_reported_metrics_have_their_documented_names_types_and_labels(
-    world: DocumentedWorld,
+    world: DocumentedObjects,
 ) -> None:
     agents = (world.server, world.client)
     scraped = "".join(
@@ -209,7 +209,7 @@ def test_reported_metrics_have_their_documented_names_types_and_labels(
 
 
 def test_disruptive_routes_need_exactly_their_documented_permissions(
-    world: DocumentedWorld,
+    world: DocumentedObjects,
 ) -> None:
     """It must be the last test, because the client leaves."""
     for name in DISRUPTIVE:

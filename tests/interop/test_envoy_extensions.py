@@ -14,14 +14,14 @@ import pytest
 from proconsul.dev.ports import free_port
 from tests.interop.agent_support import until
 from tests.interop.extension_support import Callees, teapot_module
-from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on
+from tests.interop.test_envoy_sidecars import Connection, Sidecars, status, status_on
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 
 pytestmark = pytest.mark.peer
 BROKEN = "this is not Lua"
 
 
-class ExtendedMesh(Mesh):
+class ExtendedSidecars(Sidecars):
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         super().__init__(stack, folder)
         self.callees = Callees(stack)
@@ -48,13 +48,13 @@ def responding(code: int, **arguments: Any) -> Extension:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedMesh]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedSidecars]:
     with ExitStack() as stack:
-        yield ExtendedMesh(stack, tmp_path_factory.mktemp("extensions"))
+        yield ExtendedSidecars(stack, tmp_path_factory.mktemp("extensions"))
 
 
 @pytest.fixture
-def mesh(shared: ExtendedMesh) -> ExtendedMesh:
+def mesh(shared: ExtendedSidecars) -> ExtendedSidecars:
     """The status 202 shows that Envoy has nothing of an earlier test."""
     shared.callees.denies_all = False
     shared.extend(responding(202))
@@ -64,7 +64,7 @@ def mesh(shared: ExtendedMesh) -> ExtendedMesh:
     return shared
 
 
-def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) -> None:
+def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedSidecars) -> None:
     connection = mesh.established(mesh.port)
     name = 'call:streamInfo():dynamicMetadata():get("consul")["service"]'
     mesh.extend(lua(f'call:respond({{[":status"] = {name} == "web" and "201" or "500"}}, "")'))
@@ -74,7 +74,7 @@ def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) ->
     assert status_on(connection) == 200
 
 
-def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: ExtendedMesh) -> None:
+def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: ExtendedSidecars) -> None:
     denial = 'call:respond({[":status"] = "401"}, "")'
     script = f'call:body() if call:headers():get("key"):lower() ~= "right" then {denial} end'
     mesh.extend(lua(script, required=True))
@@ -86,7 +86,7 @@ def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: Extended
         assert connection.getresponse().status == 500
 
 
-def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:
+def test_envoys_version_chooses_among_variants(mesh: ExtendedSidecars) -> None:
     old = responding(500, required=True) | {"EnvoyVersion": "< 1.30"}
     mesh.extend(old, responding(201, required=True) | {"EnvoyVersion": "~> 1.30"})
     mesh.responds(201)
@@ -96,7 +96,7 @@ def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:
 
 
 def test_a_wasm_module_runs_and_only_a_required_one_denies_without_its_file(
-    mesh: ExtendedMesh, tmp_path: Path
+    mesh: ExtendedSidecars, tmp_path: Path
 ) -> None:
     (tmp_path / "teapot.wasm").write_bytes(teapot_module())
     teapot = {"Local": {"Filename": str(tmp_path / "teapot.wasm")}}
@@ -112,7 +112,7 @@ def test_a_wasm_module_runs_and_only_a_required_one_denies_without_its_file(
     assert mesh.api("GET", "/v1/agent/proxy-problems") == {}
 
 
-def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedMesh) -> None:
+def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedSidecars) -> None:
     mesh.extend(authz("Http", {"URI": f"localhost:{mesh.callees.http_port}"}))
     mesh.responds(401, "/secret")
     mesh.responds(200)
@@ -126,7 +126,7 @@ def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedMesh
     mesh.responds(403)
 
 
-def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedMesh) -> None:
+def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedSidecars) -> None:
     mesh.extend(lua(BROKEN), authz("Grpc", mesh.grpc))
     mesh.responds(402, "/secret")
     mesh.reports("builtin/lua is left out of public_listener")
@@ -135,7 +135,9 @@ def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedMesh) -
     mesh.reports("denies the calls")
 
 
-def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: ExtendedMesh) -> None:
+def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(
+    mesh: ExtendedSidecars,
+) -> None:
     mesh.extend(authz("Http"), Protocol="tcp")
     mesh.responds(0)
     mesh.reports("cannot check TCP")
@@ -152,7 +154,7 @@ def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: Ext
 
 
 def test_a_patch_takes_effect_and_a_refused_one_does_not_freeze_intentions(
-    mesh: ExtendedMesh,
+    mesh: ExtendedSidecars,
 ) -> None:
     mesh.extend(override("inbound cluster-load-assignment", "/endpoints"))
     mesh.responds(503)
@@ -167,7 +169,7 @@ def test_a_patch_takes_effect_and_a_refused_one_does_not_freeze_intentions(
 
 
 @pytest.mark.parametrize("protocol", ["http", "tcp"])
-def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> None:
+def test_a_collector_receives_access_logs(mesh: ExtendedSidecars, protocol: str) -> None:
     config = {
         "Attributes": {"number": 7},
         "BufferFlushInterval": "50ms",
@@ -181,7 +183,7 @@ def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> 
 
 
 @pytest.mark.extended
-def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedMesh) -> None:
+def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedSidecars) -> None:
     mesh.serve("opa", mesh.callees.grpc_port)
     mesh.serve("files", mesh.callees.http_port)
     mesh.extend(authz("Grpc", {"Service": {"Name": "opa"}, "Timeout": "20s"}))
@@ -197,7 +199,7 @@ def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: Extended
 
 
 @pytest.mark.extended
-def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedMesh) -> None:
+def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedSidecars) -> None:
     mesh.api("PUT", "/v1/config", defaults("mail", authz("Grpc", mesh.grpc), Protocol="tcp"))
     mesh.callees.denies_all = True
     mesh.callees.checks.clear()

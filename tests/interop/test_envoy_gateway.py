@@ -50,7 +50,7 @@ TRUST = "11111111-2222-3333-4444-555555555555.consul"
 
 
 @dataclasses.dataclass
-class World:
+class TwoGateways:
     source: HandSource
     plane: ControlPlane
     gateways: dict[str, tuple[str, int]]
@@ -98,7 +98,7 @@ class World:
 
 
 @contextlib.asynccontextmanager
-async def world(folder: Path) -> AsyncIterator[World]:
+async def world(folder: Path) -> AsyncIterator[TwoGateways]:
     envoy_binary()
     names = ["server.dc2.consul", "alpha.server.dc2.consul", f"web.default.dc2.internal.{TRUST}"]
     server = tls_echo("alpha", names, folder)
@@ -115,7 +115,7 @@ async def world(folder: Path) -> AsyncIterator[World]:
             dc: await stack.enter_async_context(running_envoy(f"gw-{dc}", port, folder))
             for dc in gateways
         }
-        built = World(source, plane, gateways, envoys, server)
+        built = TwoGateways(source, plane, gateways, envoys, server)
         try:
             yield built
         finally:

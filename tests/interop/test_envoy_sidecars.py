@@ -36,7 +36,7 @@ class Application(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 
 
-class Mesh:
+class Sidecars:
     """A dev agent whose services all have the same application behind them."""
 
     def __init__(self, stack: ExitStack, folder: Path, **config: Any) -> None:
@@ -133,14 +133,16 @@ def status(port: int, path: str = "/", **headers: str) -> int:
 
 
 @pytest.fixture
-def mesh(tmp_path: Path) -> Iterator[Mesh]:
+def mesh(tmp_path: Path) -> Iterator[Sidecars]:
     with ExitStack() as stack:
-        running = Mesh(stack, tmp_path)
+        running = Sidecars(stack, tmp_path)
         yield running
         assert "refused its configuration" not in running.log()
 
 
-def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(mesh: Mesh) -> None:
+def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(
+    mesh: Sidecars,
+) -> None:
     mesh.intend("*", "*", "deny")
     mesh.intend("api", "db", "allow")
     revoked = mesh.intend("web", "db", "allow")
@@ -154,7 +156,7 @@ def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(me
 
 
 def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_command(
-    mesh: Mesh, capsys: pytest.CaptureFixture[str]
+    mesh: Sidecars, capsys: pytest.CaptureFixture[str]
 ) -> None:
     mesh.start("db")
     ports = [mesh.caller(name, "db") for name in ("web", "api")]
@@ -176,7 +178,7 @@ def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_c
     assert mesh.api("GET", "/v1/config/mesh/mesh")["TLS"]["Incoming"]["TLSMinVersion"] == "TLSv1_3"
 
 
-def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None:
+def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Sidecars) -> None:
     mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
     refusals = {"db": 0, "api": 403}
     ports = {name: {to: free_port() for to in refusals} for name in ("Shop-Api", "Shop-App")}
@@ -205,7 +207,7 @@ def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Mesh) -> None
     until(lambda: statuses("Shop-Api") == {"db": 200, "api": 403}, not_yet=(OSError,))
 
 
-def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) -> None:
+def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Sidecars) -> None:
     mesh.api(
         "PUT",
         "/v1/config",
@@ -220,7 +222,7 @@ def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) 
     until(lambda: mesh.troubleshoot("web", "db") == 1, not_yet=(OSError,))
 
 
-def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
+def test_the_first_permission_that_matches_decides(mesh: Sidecars) -> None:
     not_admin = {"Name": "role", "Exact": "admin", "Invert": True}
     permissions = [
         {"Action": "deny", "HTTP": {"PathPrefix": "/a/admin", "Header": [not_admin]}},
@@ -242,7 +244,7 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
 
 
 @pytest.mark.extended
-def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Mesh) -> None:
+def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Sidecars) -> None:
     """The registration keeps the earlier protocol. Both the default policy and a wildcard allow."""
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
     sources = [{"Name": "web", "Permissions": permissions}, {"Name": "*", "Action": "allow"}]
@@ -255,7 +257,7 @@ def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Mesh) -> None
     assert [status(port) for port in (web, other)] == [0, 200]
 
 
-def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Mesh) -> None:
+def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Sidecars) -> None:
     permissions = [
         {"Action": "allow", "HTTP": {"PathPrefix": "/open/"}},
         {"Action": "deny", "HTTP": {"PathPrefix": "/v1/admin"}},
@@ -287,7 +289,7 @@ def test_another_spelling_of_a_path_does_not_pass_its_denial(mesh: Mesh) -> None
     assert {path: status(web, path) for path in expected} == expected
 
 
-def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
+def test_new_certificates_close_no_connection(mesh: Sidecars) -> None:
     def serial_numbers() -> set[str]:
         found = [mesh.api("GET", "/certs", envoy=name)["certificates"] for name in ("web", "db")]
         return {entry["cert_chain"][0]["serial_number"] for entries in found for entry in entries}
@@ -309,7 +311,7 @@ def test_new_certificates_close_no_connection(mesh: Mesh) -> None:
 
 @pytest.mark.parametrize("has_own_cluster", [False, True])
 def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(
-    mesh: Mesh, has_own_cluster: bool
+    mesh: Sidecars, has_own_cluster: bool
 ) -> None:
     port = free_port()
     mesh.start("impostor", port)
@@ -330,7 +332,7 @@ def test_a_caller_refuses_another_service_at_the_address_of_its_upstream(
     until(has_refused, not_yet=(OSError,))
 
 
-def test_an_upstream_follows_a_prepared_query_that_is_created_later(mesh: Mesh) -> None:
+def test_an_upstream_follows_a_prepared_query_that_is_created_later(mesh: Sidecars) -> None:
     mesh.start("db")
     port = mesh.caller("web", "nearest", DestinationType="prepared_query")
     until(lambda: "proxy web-proxy connected" in mesh.log())
@@ -339,7 +341,7 @@ def test_an_upstream_follows_a_prepared_query_that_is_created_later(mesh: Mesh) 
 
 
 def test_an_exposed_path_needs_no_certificate_and_a_wrong_setting_spoils_nothing_else(
-    mesh: Mesh,
+    mesh: Sidecars,
 ) -> None:
     port = free_port()
     path = {"Path": "/health", "ListenerPort": port, "LocalPathPort": mesh.application_port}
@@ -349,7 +351,7 @@ def test_an_exposed_path_needs_no_certificate_and_a_wrong_setting_spoils_nothing
     assert "public_listener is left out: correct envoy_public_listener_json" in mesh.log()
 
 
-def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -> None:
+def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Sidecars) -> None:
     def address(port: int) -> Any:
         return {"socket_address": {"address": "127.0.0.1", "port_value": port}}
 
@@ -384,7 +386,7 @@ def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -
 
 def test_the_default_intention_policy_denies_without_acls(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        mesh = Mesh(stack, tmp_path, default_intention_policy="deny")
+        mesh = Sidecars(stack, tmp_path, default_intention_policy="deny")
         intention = mesh.intend("web", "db", "allow")
         mesh.start("db")
         port = mesh.caller("web", "db")
@@ -400,7 +402,7 @@ class Ipv6Server(ThreadingHTTPServer):
 def test_on_an_agent_with_ipv6_the_default_addresses_are_of_both_families(tmp_path: Path) -> None:
     """Consul #22772, #22773, #22774"""
     with ExitStack() as stack:
-        mesh = Mesh(stack, tmp_path, bind_addr="::1")
+        mesh = Sidecars(stack, tmp_path, bind_addr="::1")
         application = stack.enter_context(Ipv6Server(("::1", 0), Application))
         threading.Thread(target=application.serve_forever, daemon=True).start()
         stack.callback(application.shutdown)

@@ -28,7 +28,7 @@ from tests.interop.envoy_support import Client, connect
 from tests.interop.tunnel_support import (
     HOST,
     Gateway,
-    Sites,
+    TunnelGateways,
     running_sites,
     service_in,
     wait_until_cut,
@@ -42,7 +42,7 @@ HELLO = client_hello(service_in("shop"))
 
 
 @pytest.fixture
-async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
+async def sites(tmp_path: Path) -> AsyncIterator[TunnelGateways]:
     async with running_sites(tmp_path) as running:
         yield running
 
@@ -55,7 +55,7 @@ async def send(address: tuple[str, int], hello: bytes = HELLO) -> Client:
 
 @asynccontextmanager
 async def plain_service(
-    sites: Sites, respond: Callable[[Client], Awaitable[None]]
+    sites: TunnelGateways, respond: Callable[[Client], Awaitable[None]]
 ) -> AsyncIterator[Gateway]:
     """Yields the relay. The service in shop reads `HELLO`, responds without TLS, and closes."""
 
@@ -72,7 +72,7 @@ async def plain_service(
         yield hub
 
 
-async def download_slowly(sites: Sites, size: int) -> int:
+async def download_slowly(sites: TunnelGateways, size: int) -> int:
     """Returns how many bytes arrive from a service that sends `size` and closes. Raises OSError."""
 
     async def respond(caller: Client) -> None:
@@ -104,7 +104,7 @@ async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> b
 
 
 async def opens_session(
-    sites: Sites, hub: Gateway, victim: Gateway, leaf: IssuedCert | None
+    sites: TunnelGateways, hub: Gateway, victim: Gateway, leaf: IssuedCert | None
 ) -> bool:
     with suppress(OSError):
         client = await connect(
@@ -118,7 +118,9 @@ async def opens_session(
     return False
 
 
-async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(sites: Sites) -> None:
+async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(
+    sites: TunnelGateways,
+) -> None:
     ship = await sites.register("ship")
     hub, shop = await sites.start("hub", "shop", workers=4)
     await has_spares(hub)
@@ -146,7 +148,9 @@ async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(sites: Si
     assert await sites.attempt(hub, "shop") is None
 
 
-async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(sites: Sites) -> None:
+async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(
+    sites: TunnelGateways,
+) -> None:
     hub, shop = await sites.start("hub", "shop")
     await has_spares(hub)
     running = await sites.call(hub, "shop")
@@ -166,7 +170,9 @@ async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(site
 
 
 @pytest.mark.extended
-async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: Sites) -> None:
+async def test_sites_join_and_gateways_fail_while_sites_call_each_other(
+    sites: TunnelGateways,
+) -> None:
     hub1, hub2 = await sites.start("hub1", "hub2", workers=2)
     (shop1,) = await sites.start("shop1")
     await has_spares(hub2)
@@ -189,7 +195,9 @@ async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: S
 
 
 @pytest.mark.extended
-async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sites: Sites) -> None:
+async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(
+    sites: TunnelGateways,
+) -> None:
     hub, shop = await sites.start("hub", "shop")
     await has_spares(hub)
     await asyncio.sleep(3)
@@ -206,13 +214,15 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sit
 
 
 @pytest.mark.extended
-async def test_a_slow_caller_gets_all_of_a_large_response(sites: Sites) -> None:
+async def test_a_slow_caller_gets_all_of_a_large_response(sites: TunnelGateways) -> None:
     assert await download_slowly(sites, 40_000_000) == 40_000_000
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("marks", [0, 1, 2])
-async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: int) -> None:
+async def test_a_broken_transfer_is_an_error_at_both_ends(
+    sites: TunnelGateways, marks: int
+) -> None:
     """A call with marks comes from another spoke."""
     was_reset = asyncio.Event()
 
@@ -237,7 +247,7 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: i
 
 @pytest.mark.extended
 async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route(
-    sites: Sites,
+    sites: TunnelGateways,
 ) -> None:
     hub, _, _ = await sites.start("hub", "depot", "shop")
     await has_spares(hub)
@@ -266,7 +276,7 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route
 
 @pytest.mark.extended
 async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
-    sites: Sites,
+    sites: TunnelGateways,
 ) -> None:
     shop = await sites.register("shop")
     leaf = shop.leaf
@@ -286,7 +296,7 @@ async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_h
 
 
 @pytest.mark.extended
-async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None:
+async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: TunnelGateways) -> None:
     await sites.register("shop")
     (hub,) = await sites.start("hub")
     logged = hub.envoy.log.read_text()
@@ -302,7 +312,7 @@ async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None
 
 
 @pytest.mark.extended
-async def test_banners_arrive_although_a_reset_follows_them(sites: Sites) -> None:
+async def test_banners_arrive_although_a_reset_follows_them(sites: TunnelGateways) -> None:
     hub, depot, _, ship = await sites.start("hub", "depot", "shop", "ship")
     for gateway in (hub, depot, ship):
         await gateway.envoy.shows("/clusters", "failed_active_hc", is_present=False)

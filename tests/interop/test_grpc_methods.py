@@ -33,7 +33,7 @@ HEALTH = 1
 
 
 @dataclass
-class Site:
+class GrpcTarget:
     server: AgentProcess
     tls: TlsContexts
 
@@ -49,7 +49,7 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GrpcTarget]:
     path = tmp_path_factory.mktemp("grpc")
     files = TestAuthority(path).server("s1", "dc1")
     agents = Agents(path)
@@ -60,7 +60,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             acl={"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT}},
         )  # fmt: skip
         until(lambda: server.get(f"/v1/catalog/nodes?token={ROOT}"))
-        yield Site(server, contexts(files, verify_outgoing=True))
+        yield GrpcTarget(server, contexts(files, verify_outgoing=True))
         assert "Traceback" not in server.log()
     finally:
         agents.close()
@@ -75,7 +75,7 @@ def nodes(events: list[bytes]) -> list[str]:
     ]
 
 
-async def test_a_snapshot_is_followed_by_changes_and_can_be_resumed(site: Site) -> None:
+async def test_a_snapshot_is_followed_by_changes_and_can_be_resumed(site: GrpcTarget) -> None:
     site.register("web", "a")
     async with site.connect() as client:
         first = await client.call(SUBSCRIBE, message({1: HEALTH, 2: "web", 3: ROOT}))
@@ -89,7 +89,9 @@ async def test_a_snapshot_is_followed_by_changes_and_can_be_resumed(site: Site) 
             assert nodes(unbatched(await client.receive(stream))) == ["+b"]
 
 
-async def test_other_permissions_are_a_delta_and_revocation_resets_the_client(site: Site) -> None:
+async def test_other_permissions_are_a_delta_and_revocation_resets_the_client(
+    site: GrpcTarget,
+) -> None:
     def policy(node: str) -> dict[str, str]:
         rules = f'service "db" {{ policy = "read" }}\nnode "{node}" {{ policy = "read" }}'
         return {"Name": "db", "Rules": rules}
@@ -111,7 +113,7 @@ async def test_other_permissions_are_a_delta_and_revocation_resets_the_client(si
             await client.receive(stream)
 
 
-async def test_a_restore_is_a_delta_with_a_higher_index(site: Site) -> None:
+async def test_a_restore_is_a_delta_with_a_higher_index(site: GrpcTarget) -> None:
     site.register("cache", "a")
     saved = site.server.request("GET", f"/v1/snapshot?token={ROOT}")[2]
     site.register("cache", "b")
@@ -124,7 +126,7 @@ async def test_a_restore_is_a_delta_with_a_higher_index(site: Site) -> None:
 
 
 async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size(
-    site: Site,
+    site: GrpcTarget,
 ) -> None:
     async with site.connect() as client:
         await client.snapshot(stream := await client.subscribe(HEALTH, "large", ROOT))
@@ -160,13 +162,13 @@ async def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size
         (TRANSFER_LEADER, {}, "2: Permission denied"),
     ],
 )
-async def test_errors(site: Site, path: str, fields: dict[int, Any], status: str) -> None:
+async def test_errors(site: GrpcTarget, path: str, fields: dict[int, Any], status: str) -> None:
     async with site.connect() as client:
         with pytest.raises(StatusError, match=f"^{status}"):
             await client.receive(await client.call(path, message(fields)))
 
 
-async def test_every_topic_has_a_snapshot_through_native_tls(site: Site) -> None:
+async def test_every_topic_has_a_snapshot_through_native_tls(site: GrpcTarget) -> None:
     site.put("config", {"Kind": "service-defaults", "Name": "web"})
     async with connected((site.server.address, 8300), NativeDialer(site.tls)) as client:
         for topic in range(3, 17):
@@ -176,7 +178,7 @@ async def test_every_topic_has_a_snapshot_through_native_tls(site: Site) -> None
             assert (await client.snapshot(await client.subscribe(topic)))[1] == []
 
 
-async def test_reads_about_peers_block(site: Site) -> None:
+async def test_reads_about_peers_block(site: GrpcTarget) -> None:
     clock = asyncio.get_running_loop().time
     async with site.connect() as client:
         started = clock()
@@ -191,7 +193,7 @@ async def test_reads_about_peers_block(site: Site) -> None:
         assert client.replies[stream].headers[b"index"] == b"1"
 
 
-async def test_calls_count_towards_the_streams_of_a_client(site: Site) -> None:
+async def test_calls_count_towards_the_streams_of_a_client(site: GrpcTarget) -> None:
     async with site.connect() as client:
         streams = [await client.call(SUBSCRIBE, None) for _ in range(601)]
         with pytest.raises(StatusError, match=r"8: .* rpc_max_conns_per_client"):
@@ -201,7 +203,7 @@ async def test_calls_count_towards_the_streams_of_a_client(site: Site) -> None:
         await client.snapshot(await client.subscribe(HEALTH, "web"))
 
 
-async def test_a_connection_without_tls_is_closed(site: Site) -> None:
+async def test_a_connection_without_tls_is_closed(site: GrpcTarget) -> None:
     async with connected((site.server.address, 8300)) as client:
         with pytest.raises((EOFError, StreamError)):
             await client.receive(await client.subscribe(HEALTH, "web", ROOT))

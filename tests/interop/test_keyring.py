@@ -28,7 +28,7 @@ KEYS = [base64.b64encode(bytes([number]) * 32).decode() for number in range(1, 4
 FILES = ("local.keyring", "remote.keyring")
 
 
-class Federation(NamedTuple):
+class CrossedAgents(NamedTuple):
     """A real server with our client in dc1, our server with a real client in dc2."""
 
     theirs: AgentProcess
@@ -38,7 +38,7 @@ class Federation(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]:
+def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrossedAgents]:
     """All encrypted with the first key, joined over the WAN."""
     agents = Agents(tmp_path_factory.mktemp("keyring"))
     try:
@@ -47,7 +47,7 @@ def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]
         ours = agents.server(OURS, "s2", datacenter="dc2", retry_join_wan=[theirs.address], **both)
         our_client = agents.client(OURS, "c1", theirs, datacenter="dc1", **both)
         their_client = agents.client(THEIRS, "c2", ours, datacenter="dc2", **both)
-        found = Federation(theirs, our_client, ours, their_client)
+        found = CrossedAgents(theirs, our_client, ours, their_client)
         for agent in found:
             ready(agent)
         until(lambda: all(len(a.get("/v1/catalog/datacenters")) == 2 for a in found))
@@ -76,7 +76,7 @@ def rotate(agent: AgentProcess, command: tuple[str, ...], old: str, new: str) ->
         assert (status, err) == (0, ""), (action, out, err)
 
 
-def test_keys_are_rotated_from_both_sides(federation: Federation) -> None:
+def test_keys_are_rotated_from_both_sides(federation: CrossedAgents) -> None:
     theirs, _, ours, _ = federation
     for agent, command, old, new in (
         (theirs, THEIRS, KEYS[0], KEYS[1]),
@@ -145,7 +145,7 @@ def _wan(agent: AgentProcess) -> list[int]:
     return [member["Status"] for member in agent.get("/v1/agent/members?wan=1")]
 
 
-def _the_file_wins_over_the_configured_key(federation: Federation) -> None:
+def _the_file_wins_over_the_configured_key(federation: CrossedAgents) -> None:
     _, our_client, *_ = federation
     our_client.stop()
     our_client.start()
@@ -153,7 +153,7 @@ def _the_file_wins_over_the_configured_key(federation: Federation) -> None:
     assert "keyring doesn't include key provided with -encrypt" in our_client.log()
 
 
-def _all_report_a_refusal(federation: Federation) -> None:
+def _all_report_a_refusal(federation: CrossedAgents) -> None:
     theirs, _, ours, _ = federation
     responses = []
     for agent in (theirs, ours):

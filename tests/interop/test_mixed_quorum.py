@@ -23,7 +23,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
-from tests.interop.quorum_support import Cluster, voters, write_by_its_own, write_something
+from tests.interop.quorum_support import MixedQuorum, voters, write_by_its_own, write_something
 from tests.support.certs import TestAuthority
 
 pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.extended]
@@ -42,14 +42,14 @@ def _secured(path: Path) -> dict[str, object]:
     }  # fmt: skip
 
 
-def _order(cluster: Cluster) -> list[AgentProcess]:
+def _order(cluster: MixedQuorum) -> list[AgentProcess]:
     """The leader first, then one of the other kind, if there is one."""
     leader = cluster.leader()
     others = [s for s in cluster.servers if s is not leader]
     return [leader, *sorted(others, key=lambda s: s.ours is leader.ours)]
 
 
-def _without(cluster: Cluster, gone: AgentProcess) -> list[AgentProcess]:
+def _without(cluster: MixedQuorum, gone: AgentProcess) -> list[AgentProcess]:
     return [s for s in cluster.servers if s is not gone]
 
 
@@ -61,7 +61,7 @@ def _snapshot_index(server: AgentProcess) -> int:
 def test_each_is_killed_and_one_is_removed(tmp_path: Path, mixture: str) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, raft_multiplier=4, **SNAPSHOTS, **_secured(tmp_path))
+        cluster = MixedQuorum(agents, mixture, raft_multiplier=4, **SNAPSHOTS, **_secured(tmp_path))
         cluster.settled()
         for number, victim in enumerate(_order(cluster)):
             victim.stop()
@@ -78,7 +78,7 @@ def test_each_is_killed_and_one_is_removed(tmp_path: Path, mixture: str) -> None
         agents.close()
 
 
-def _remove_and_bring_back(cluster: Cluster) -> None:
+def _remove_and_bring_back(cluster: MixedQuorum) -> None:
     """By the command of the real program; the log that it missed comes as a snapshot."""
     _, gone, stays = _order(cluster)
     gone.stop()

@@ -31,7 +31,7 @@ EMAIL = """{"email": {{identity.entity.metadata.email}},
 "email_verified": {{identity.entity.metadata.verified}}, "groups": {{identity.entity.groups.names}}}"""
 
 
-class Site(NamedTuple):
+class LoginEndpoints(NamedTuple):
     url: str
     agent: AgentProcess
     vault: Vault
@@ -66,7 +66,7 @@ def configure_vault(vault: Vault, redirects: list[str]) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoginEndpoints]:
     peers.chromium()
     home = tmp_path_factory.mktemp("oidc")
     vault = Vault(home / "vault")
@@ -81,11 +81,11 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         put("/v1/acl/role", {"Name": "ops", "Policies": [{"Name": "ops"}]})
         rule = {"Selector": "ops in list.groups", "BindType": "role", "BindName": "ops"}
         put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
-        yield Site(url, agent, vault, callback)
+        yield LoginEndpoints(url, agent, vault, callback)
 
 
 @pytest.fixture(scope="module")
-def browser(site: Site) -> Iterator[Browser]:
+def browser(site: LoginEndpoints) -> Iterator[Browser]:
     with chromium() as running:
         yield running
 
@@ -110,7 +110,7 @@ def sign_in_at_vault(vault: Vault, page: Page, user: str) -> None:
 
 
 @contextmanager
-def command(site: Site, home: Path, line: str) -> Iterator[subprocess.Popen[str]]:
+def command(site: LoginEndpoints, home: Path, line: str) -> Iterator[subprocess.Popen[str]]:
     """Starts a command in a terminal without a display, and without any token."""
     variables = {"PATH": os.environ["PATH"], "HOME": str(home), "CONSUL_HTTP_ADDR": site.url}
     argv = [sys.executable, "-m", "proconsul", *line.split()]
@@ -124,12 +124,12 @@ def command(site: Site, home: Path, line: str) -> Iterator[subprocess.Popen[str]
             process.kill()
 
 
-def output(site: Site, home: Path, line: str) -> str:
+def output(site: LoginEndpoints, home: Path, line: str) -> str:
     with command(site, home, line) as process:
         return process.communicate()[0]
 
 
-def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
+def test_a_person_signs_in_to_the_console(site: LoginEndpoints, browser: Browser) -> None:
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
         console.press("Continue with your provider")
@@ -141,7 +141,7 @@ def test_a_person_signs_in_to_the_console(site: Site, browser: Browser) -> None:
     assert not call_json(site.agent, "GET", "/v1/acl/tokens?authmethod=staff")
 
 
-def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> None:
+def test_an_unverified_address_names_nobody(site: LoginEndpoints, browser: Browser) -> None:
     with tab(browser, site.url, ignore_https_errors=True) as console:
         console.visit("keys")
         console.press("Continue with your provider")
@@ -151,7 +151,7 @@ def test_an_unverified_address_names_nobody(site: Site, browser: Browser) -> Non
 
 @pytest.mark.parametrize("is_local", [True, False], ids=["local browser", "pasted address"])
 def test_later_commands_find_the_token_of_login(
-    site: Site, browser: Browser, tmp_path: Path, is_local: bool
+    site: LoginEndpoints, browser: Browser, tmp_path: Path, is_local: bool
 ) -> None:
     line = f"login -type=oidc -oidc-callback-listen-addr {site.callback}"
     with command(site, tmp_path, line) as login:
@@ -174,7 +174,7 @@ def test_later_commands_find_the_token_of_login(
     assert not call_json(site.agent, "GET", "/v1/acl/tokens?authmethod=staff")
 
 
-def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: Site) -> None:
+def test_a_replayed_code_and_a_foreign_redirect_are_refused(site: LoginEndpoints) -> None:
     def post(step: str, **body: str) -> tuple[int, Any]:
         status, _, text = call(site.agent, "POST", f"/v1/acl/oidc/{step}", body, token="")
         return status, json.loads(text) if status == 200 else text

@@ -13,14 +13,14 @@ from tests.interop.peer_remedies import heal, problem_of, restore, run, snapshot
 from tests.interop.peer_stream_support import Side, changes_arrive
 
 
-class Pair(NamedTuple):
+class AcceptorAndDialer(NamedTuple):
     acceptor: Side
     dialer: Side
     before_peering: dict[str, bytes]
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AcceptorAndDialer]:
     """Each test leaves the peering working."""
     with closing(Agents(tmp_path_factory.mktemp("peers"))) as agents:
         acceptor = Side(agents, "east", OURS)
@@ -30,12 +30,12 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         assert "(token-unused)" in run(acceptor.servers[0], "federation", "status", status=1)
         dialer.establish(token)
         changes_arrive(acceptor, dialer, 1)
-        yield Pair(acceptor, dialer, snapshots)
+        yield AcceptorAndDialer(acceptor, dialer, snapshots)
         acceptor.assert_no_crash()
         dialer.assert_no_crash()
 
 
-def test_a_new_token_repairs_the_old_secret_of_a_restored_server(pair: Pair) -> None:
+def test_a_new_token_repairs_the_old_secret_of_a_restored_server(pair: AcceptorAndDialer) -> None:
     acceptor, dialer, _ = pair
     for restored, reader in ((acceptor, dialer), (dialer, acceptor)):
         snapshot = snapshot_of(restored)
@@ -46,7 +46,7 @@ def test_a_new_token_repairs_the_old_secret_of_a_restored_server(pair: Pair) -> 
         heal(reader, restored, "secret-refused")
 
 
-def test_a_new_token_repairs_a_peering_that_a_restore_has_lost(pair: Pair) -> None:
+def test_a_new_token_repairs_a_peering_that_a_restore_has_lost(pair: AcceptorAndDialer) -> None:
     acceptor, dialer, snapshots = pair
     restore(acceptor, snapshots[acceptor.name])
     heal(dialer, acceptor, "unknown-at-peer")
@@ -54,7 +54,7 @@ def test_a_new_token_repairs_a_peering_that_a_restore_has_lost(pair: Pair) -> No
     heal(acceptor, dialer, "not-dialed")
 
 
-def test_a_terminated_peering_is_made_anew(pair: Pair) -> None:
+def test_a_terminated_peering_is_made_anew(pair: AcceptorAndDialer) -> None:
     acceptor, dialer, _ = pair
     dialer.call("DELETE", "peering/peer")
     output = run(acceptor.servers[0], "mesh", "why", "-source-peer", "peer", "web", "api", status=1)

@@ -24,7 +24,7 @@ from tests.interop.agent_support import (
     ready,
     until,
 )
-from tests.interop.quorum_support import Cluster, insist
+from tests.interop.quorum_support import MixedQuorum, insist
 from tests.interop.replica_support import assert_equal_replicas, mixed_pair
 
 pytestmark = needs_consul
@@ -141,7 +141,7 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
 @pytest.mark.parametrize("mixture", ["ooo", pytest.param("tot", marks=pytest.mark.extended)])
 def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixture: str) -> None:
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, mixture, raft_multiplier=10, leader_multiplier=5)
+        cluster = MixedQuorum(agents, mixture, raft_multiplier=10, leader_multiplier=5)
         cluster.led_by(ours=True)
         first = cluster.leader()
         others = [server for server in cluster.servers if server is not first]

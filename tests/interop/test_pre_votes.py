@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.agent_support import Agents, needs_consul, until
-from tests.interop.quorum_support import Cluster, term_of, write_something
+from tests.interop.quorum_support import MixedQuorum, term_of, write_something
 
 pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.extended]
 
@@ -22,7 +22,7 @@ def test_a_suspended_follower_of_ours_deposes_nobody_on_its_return(
 ) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, raft_multiplier=7, leader_multiplier=5)
+        cluster = MixedQuorum(agents, mixture, raft_multiplier=7, leader_multiplier=5)
         cluster.settled()
         if mixture == "ott":
             cluster.led_by(ours=False)
@@ -45,7 +45,7 @@ def test_a_server_of_ours_is_elected_by_a_real_one(tmp_path: Path) -> None:
     """It needs the vote of a server that cannot answer its pre-vote."""
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, "oot")
+        cluster = MixedQuorum(agents, "oot")
         cluster.settled()
         cluster.led_by(ours=True)
         leader = cluster.leader()

@@ -49,14 +49,14 @@ pytestmark = needs_consul
 TOKEN = "5f0c1c1e-7f55-4a0b-9d53-0c1d1f6b1a11"
 
 
-class Cluster(NamedTuple):
+class ClientTarget(NamedTuple):
     server: AgentProcess
     agent: AgentProcess
     environment: dict[str, str]
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS], ids=["ours", "consul"])
-def cluster(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClientTarget]:
     agents = Agents(tmp_path_factory.mktemp("client"))
     files = TestAuthority(agents.path).client("dc1")
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": TOKEN, "agent": TOKEN}}
@@ -83,13 +83,13 @@ def cluster(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
             "CONSUL_CLIENT_KEY": files.key,
             "CONSUL_TLS_SERVER_NAME": "client.dc1.consul",
         }
-        yield Cluster(server, agent, environment)
+        yield ClientTarget(server, agent, environment)
     finally:
         agents.close()
 
 
 @pytest.fixture(autouse=True)
-def environment(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def environment(cluster: ClientTarget, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in cluster.environment.items():
         monkeypatch.setenv(name, value)
 
@@ -251,7 +251,9 @@ def test_the_command_stops_its_child_when_the_lock_is_lost(name: str) -> None:
         assert b"Lock lost, killing child" in holder.stdout.read()
 
 
-def test_a_holder_that_is_cut_off_knows_it_before_its_successor_starts(cluster: Cluster) -> None:
+def test_a_holder_that_is_cut_off_knows_it_before_its_successor_starts(
+    cluster: ClientTarget,
+) -> None:
     with ExitStack() as stack, Client(f"{cluster.server.address}:8500") as successor:
         locks: dict[str, HeldLock] = {}
         for flavour in FLAVOURS:

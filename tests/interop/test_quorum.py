@@ -14,7 +14,7 @@ import pytest
 from tests.interop.agent_support import AgentProcess, Agents, needs_consul, until
 from tests.interop.quorum_support import (
     STATE,
-    Cluster,
+    MixedQuorum,
     insist,
     voters,
     write_by_its_own,
@@ -25,16 +25,16 @@ pytestmark = [*needs_consul, pytest.mark.timeout(480)]
 
 
 @pytest.fixture
-def clusters(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
+def clusters(tmp_path: Path) -> Iterator[Callable[..., MixedQuorum]]:
     agents = Agents(tmp_path)
     try:
-        yield lambda mixture, **config: Cluster(agents, mixture, **config)
+        yield lambda mixture, **config: MixedQuorum(agents, mixture, **config)
     finally:
         agents.close()
 
 
 @pytest.mark.parametrize("mixture", ["oot", "ott", pytest.param("ooo", marks=pytest.mark.extended)])
-def test_a_life_of_a_cluster(clusters: Callable[..., Cluster], mixture: str) -> None:
+def test_a_life_of_a_cluster(clusters: Callable[..., MixedQuorum], mixture: str) -> None:
     cluster = clusters(mixture)
     cluster.settled()
     cluster.led_by(ours=mixture[1] == "o")
@@ -92,7 +92,7 @@ def _has_snapshot_beyond(server: AgentProcess, index: int) -> bool:
 
 
 @pytest.mark.parametrize("mixture", ["oot", "ott"])
-def test_snapshots_are_installed(clusters: Callable[..., Cluster], mixture: str) -> None:
+def test_snapshots_are_installed(clusters: Callable[..., MixedQuorum], mixture: str) -> None:
     """A server that lost everything, or lags far behind, gets the leader's snapshot."""
     small = {"raft_snapshot_threshold": 20, "raft_trailing_logs": 5, "raft_snapshot_interval": "1s"}
     cluster = clusters(mixture, **small)

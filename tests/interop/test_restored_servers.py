@@ -30,7 +30,7 @@ _QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\3ext\7service\6consul\0\0\1\0\1"
 _GOSSIP = {"probe_interval": "250ms", "probe_timeout": "200ms"}
 
 
-class Datacenter:
+class ServerAndSidecars:
     """A server, and a client with the sidecars of `web` and `db`. The default policy is deny."""
 
     def __init__(self, stack: ExitStack, path: Path) -> None:
@@ -207,12 +207,14 @@ def _holds(check: Callable[[], bool]) -> bool:
 
 
 @pytest.fixture
-def datacenter(tmp_path: Path) -> Iterator[Datacenter]:
+def datacenter(tmp_path: Path) -> Iterator[ServerAndSidecars]:
     with ExitStack() as stack:
-        yield Datacenter(stack, tmp_path)
+        yield ServerAndSidecars(stack, tmp_path)
 
 
-def test_a_client_that_missed_the_restore_is_current_within_seconds(datacenter: Datacenter) -> None:
+def test_a_client_that_missed_the_restore_is_current_within_seconds(
+    datacenter: ServerAndSidecars,
+) -> None:
     backup = datacenter.save_and_move_on()
     datacenter.client.suspend()
     datacenter.server.stop()
@@ -226,7 +228,7 @@ def test_a_client_that_missed_the_restore_is_current_within_seconds(datacenter: 
 
 
 def test_a_client_that_met_the_empty_server_is_current_within_seconds(
-    datacenter: Datacenter,
+    datacenter: ServerAndSidecars,
 ) -> None:
     backup = datacenter.save_and_move_on()
     client = datacenter.client

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.peer
 REPEATS = 6
 
 
-class Federation(NamedTuple):
+class CachingAgents(NamedTuple):
     """A client and a server of dc1, which denies by default. dc2 is ours, and dc3 is Consul's."""
 
     client: AgentProcess
@@ -25,7 +25,7 @@ class Federation(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]:
+def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CachingAgents]:
     agents = Agents(tmp_path_factory.mktemp("revalidated"))
     config = acls(agent=MASTER) | {"telemetry": {"prometheus_retention_time": "1h"}}
     try:
@@ -38,7 +38,7 @@ def federation(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]
         for other in others:
             ready(other).put(f"/v1/agent/join/{server.address}?wan=1")
         until(lambda: all(client.get(f"/v1/catalog/nodes?dc={dc}") for dc in ("dc2", "dc3")))
-        yield Federation(client, server, others[1])
+        yield CachingAgents(client, server, others[1])
     finally:
         agents.close()
 
@@ -57,7 +57,7 @@ def revalidated(agent: AgentProcess) -> int:
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2", "dc3"])
 @pytest.mark.parametrize("at", [0, 1], ids=["client", "server"])
 def test_short_and_long_values_are_current(
-    federation: Federation, at: int, datacenter: str
+    federation: CachingAgents, at: int, datacenter: str
 ) -> None:
     agent = federation[at]
     key = f"/v1/kv/k{at}?dc={datacenter}&token={MASTER}"
@@ -72,7 +72,7 @@ def test_short_and_long_values_are_current(
 
 
 def test_a_change_of_permissions_and_a_restore_show_in_the_next_read(
-    federation: Federation,
+    federation: CachingAgents,
 ) -> None:
     client, server, _ = federation
     rules = {"Name": "p", "Rules": 'key "secret" { policy = "read" }'}

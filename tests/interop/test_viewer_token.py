@@ -19,7 +19,7 @@ from proconsul.cli.main import main
 from proconsul.interfaces.http.operation import PRESENCE, ApiOperation
 from tests.interop.acl_support import MASTER
 from tests.interop.agent_support import Agents, until
-from tests.interop.documented_world import OPERATIONS, STREAMS, DocumentedWorld, Reply
+from tests.interop.documented_world import OPERATIONS, STREAMS, DocumentedObjects, Reply
 
 NOT_DENIED = {
     "POST /v1/discovery-chain/:service",
@@ -58,13 +58,13 @@ STATE = (
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedWorld]:
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentedObjects]:
     with closing(Agents(tmp_path_factory.mktemp("viewer"))) as agents:
-        yield DocumentedWorld(agents)
+        yield DocumentedObjects(agents)
 
 
 @pytest.fixture(scope="module")
-def viewer(world: DocumentedWorld) -> str:
+def viewer(world: DocumentedObjects) -> str:
     address = f"{world.client.address}:8500"
     with redirect_stdout(StringIO()) as output:
         assert main(["acl", "viewer", "-http-addr", address, "-token", MASTER, "ada"]) == 0
@@ -72,7 +72,7 @@ def viewer(world: DocumentedWorld) -> str:
 
 
 @pytest.fixture(scope="module")
-def secrets(world: DocumentedWorld) -> dict[str, str]:
+def secrets(world: DocumentedObjects) -> dict[str, str]:
     """Plants secrets, and returns them by name. Agents and services use the management token."""
     admin = world.admin
     planted = {
@@ -107,7 +107,7 @@ def secrets(world: DocumentedWorld) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def reads(world: DocumentedWorld, secrets: dict[str, str]) -> list[str]:
+def reads(world: DocumentedObjects, secrets: dict[str, str]) -> list[str]:
     """The example of each GET, also with each parameter that is a switch."""
     targets = [f"/v1/{path}" for path in READS_OF_PLANTS] + ["/debug/pprof/cmdline"]
     for operation in OPERATIONS.values():
@@ -129,7 +129,7 @@ def _variants(operation: ApiOperation, target: str) -> Iterator[str]:
 
 
 def leaks(
-    world: DocumentedWorld, secrets: dict[str, str], replies: list[Reply], own: str
+    world: DocumentedObjects, secrets: dict[str, str], replies: list[Reply], own: str
 ) -> set[str]:
     """Returns the names of the secrets that a response has, plainly, in Base64 or compressed."""
     tokens = {row["SecretID"] for row in world.admin("GET acl/tokens")} - {own, "anonymous"}
@@ -146,7 +146,7 @@ def leaks(
 
 
 def test_no_read_shows_a_secret_to_a_viewer_but_some_do_to_the_built_in_policies(
-    world: DocumentedWorld, secrets: dict[str, str], reads: list[str], viewer: str
+    world: DocumentedObjects, secrets: dict[str, str], reads: list[str], viewer: str
 ) -> None:
     def leaks_to(token: str) -> set[str]:
         return leaks(
@@ -169,7 +169,7 @@ def test_no_read_shows_a_secret_to_a_viewer_but_some_do_to_the_built_in_policies
 
 
 def test_no_operation_lets_a_viewer_change_anything(
-    world: DocumentedWorld, secrets: dict[str, str], reads: list[str], viewer: str
+    world: DocumentedObjects, secrets: dict[str, str], reads: list[str], viewer: str
 ) -> None:
     replies = {}
     requests = [("GET", target, b"") for target in reads]
@@ -201,6 +201,6 @@ def test_no_operation_lets_a_viewer_change_anything(
     assert _state(world) != before
 
 
-def _state(world: DocumentedWorld) -> dict[str, Any]:
+def _state(world: DocumentedObjects) -> dict[str, Any]:
     tokens = {row["SecretID"]: row["Description"] for row in world.admin("GET acl/tokens")}
     return {path: world.admin(f"GET {path}") for path in STATE} | tokens

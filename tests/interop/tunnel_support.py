@@ -160,7 +160,7 @@ class Gateway:
         return sum(map(int, re.findall(r"(?m)^\S+\.\S+: (\d+)$", text)))
 
 
-class Sites:
+class TunnelGateways:
     """Tests change the public attributes, and then call `configure`."""
 
     def __init__(
@@ -302,12 +302,12 @@ async def wait_until_cut(client: Client) -> None:
 
 
 @asynccontextmanager
-async def running_sites(folder: Path) -> AsyncIterator[Sites]:
+async def running_sites(folder: Path) -> AsyncIterator[TunnelGateways]:
     async with AsyncExitStack() as stack:
         source = HandSource()
         plane = await control_plane(source)
         stack.push_async_callback(plane.stop)
-        sites = Sites(folder, stack, source, plane)
+        sites = TunnelGateways(folder, stack, source, plane)
         await sites.backend.start(HOST)
         stack.push_async_callback(sites.backend.stop)
         yield sites

@@ -21,21 +21,21 @@ from proconsul.mesh.envoy.resources import CLUSTER, LISTENER
 from proconsul.rpc.grpc.public import DELTA_ADS
 from tests.interop import dataplane_support as d
 from tests.interop.agent_support import OURS, until
-from tests.interop.dataplane_support import NODE, Site
+from tests.interop.dataplane_support import NODE, DataplaneServer
 from tests.interop.envoy_support import envoy_binary
 from tests.interop.test_envoy_sidecars import Application, status
 from tests.support.protobuf_wire import ProtoReader
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DataplaneServer]:
     path = tmp_path_factory.mktemp("dataplane")
     sink = {"type": "file", "format": "json", "path": str(path / "audit.json")}
     with d.running_site(OURS, path, audit={"enabled": True, "sink": {"file": sink}}) as running:
         yield running
 
 
-def xds(site: Site, name: str, token: str) -> Any:
+def xds(site: DataplaneServer, name: str, token: str) -> Any:
     """Opens the stream of a pod, which asks for its clusters and listeners."""
     requests: queue.Queue[bytes | None] = queue.Queue()
     for kind in CLUSTER, LISTENER:
@@ -54,20 +54,20 @@ def end_of(call: Any) -> str:
     return str(call.code().name)
 
 
-def test_methods_respond_as_consul_was_recorded_to(site: Site) -> None:
+def test_methods_respond_as_consul_was_recorded_to(site: DataplaneServer) -> None:
     assert d.transcript(site) == json.loads(d.RECORDING.read_text())
 
 
 @pytest.mark.parametrize("method", [d.FEATURES, d.SERVERS, d.ROOTS])
 @pytest.mark.parametrize("token", ["", "anonymous", "00000000-0000-0000-0000-000000000002", "deny"])
 def test_a_token_that_everybody_knows_authenticates_nobody(
-    site: Site, method: str, token: str
+    site: DataplaneServer, method: str, token: str
 ) -> None:
     assert isinstance(site.call(method, {}, site.put("acl/token", {})["SecretID"]), bytes)
     assert site.call(method, {}, token) == "UNAUTHENTICATED"
 
 
-def test_logins_and_denials_are_audited_without_secrets(site: Site) -> None:
+def test_logins_and_denials_are_audited_without_secrets(site: DataplaneServer) -> None:
     assert site.call(d.FEATURES, {}) == "UNAUTHENTICATED"
     token = site.login("audited")
     site.call(d.LOGOUT, {1: token})
@@ -80,7 +80,7 @@ def test_logins_and_denials_are_audited_without_secrets(site: Site) -> None:
     assert "eyJ" not in logged()
 
 
-def test_dns_shows_what_the_token_of_the_call_may_read(site: Site) -> None:
+def test_dns_shows_what_the_token_of_the_call_may_read(site: DataplaneServer) -> None:
     site.put("catalog/register", {"Node": "n", "Address": "10.9.8.7", "Service": {"Service": "db"}})
     query = {1: d.dns_query("db.service.consul"), 2: 2}
     token = site.login("reader")
@@ -88,7 +88,7 @@ def test_dns_shows_what_the_token_of_the_call_may_read(site: Site) -> None:
     assert found == [False, True] * 3
 
 
-def test_the_bootstrap_has_the_access_logs(site: Site) -> None:
+def test_the_bootstrap_has_the_access_logs(site: DataplaneServer) -> None:
     site.register("logged", AccessLogs={"Enabled": True})
     response = ProtoReader(site.call(d.BOOTSTRAP, {2: NODE, 6: "logged-pod"}, site.login("logged")))
     assert json.loads(response.string(9))["name"] == "envoy.access_loggers.stdout"
@@ -99,7 +99,9 @@ def test_the_bootstrap_has_the_access_logs(site: Site) -> None:
     "kind",
     ["connect-proxy", "mesh-gateway", "api-gateway", "ingress-gateway", "terminating-gateway"],
 )
-def test_a_stream_waits_for_its_registration_and_ends_with_it(site: Site, kind: str) -> None:
+def test_a_stream_waits_for_its_registration_and_ends_with_it(
+    site: DataplaneServer, kind: str
+) -> None:
     token = site.login(kind)
     if kind == "api-gateway":  # its token must also read the routes
         template = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": kind}}
@@ -113,7 +115,7 @@ def test_a_stream_waits_for_its_registration_and_ends_with_it(site: Site, kind: 
     assert end_of(call) == "NOT_FOUND"
 
 
-def test_streams_end_with_their_token_or_its_permission(site: Site) -> None:
+def test_streams_end_with_their_token_or_its_permission(site: DataplaneServer) -> None:
     site.register("brief")
     secret = site.login("brief")
     token = site.put("acl/token", {"ServiceIdentities": [{"ServiceName": "brief"}]})
@@ -128,7 +130,9 @@ def test_streams_end_with_their_token_or_its_permission(site: Site) -> None:
 
 
 @pytest.mark.peer
-def test_real_envoys_follow_intentions_and_central_defaults(site: Site, tmp_path: Path) -> None:
+def test_real_envoys_follow_intentions_and_central_defaults(
+    site: DataplaneServer, tmp_path: Path
+) -> None:
     address = site.server.address
     upstream = free_port()
     with ExitStack() as stack:

@@ -101,7 +101,7 @@ class Instance:
     """Reaches the application without a proxy."""
 
 
-class Deployment:
+class CalledServices:
     def __init__(self, world: World, peer: World, layout: Layout) -> None:
         assert isinstance(world.network, NetnsNetwork)
         self.world = world
@@ -332,7 +332,7 @@ def _sidecar(mesh: Mesh, host: Host, service: Json, upstreams: list[Json], token
 
 
 @contextmanager
-def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Deployment]:
+def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[CalledServices]:
     """Starts everything. Consul has no relays, so it gets the layout without one."""
     peers.namespaces()
     layout = replace(layout, relay=layout.relay and software is Software.PROCONSUL)
@@ -354,6 +354,6 @@ def deployed(worlds: Worlds, software: Software, layout: Layout) -> Iterator[Dep
         worlds(federation, network) as world,
         worlds(partner, NetnsNetwork(beside=network)) as peer,
     ):
-        deployment = Deployment(world, peer, layout)
+        deployment = CalledServices(world, peer, layout)
         deployment.start()
         yield deployment

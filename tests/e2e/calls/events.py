@@ -17,7 +17,7 @@ from proconsul.testing.worlds import WanLink
 from tests.e2e.calls import outages
 from tests.e2e.calls.clients import URL_PREFIX
 from tests.e2e.calls.config_changes import CHANGES, HTTP, MODES, PREPARATIONS, Change
-from tests.e2e.calls.deployment import Deployment, Proxy, wait
+from tests.e2e.calls.deployment import CalledServices, Proxy, wait
 from tests.e2e.calls.entries import CALLERS, PEER, Fields, sources
 from tests.e2e.calls.plan import ALL_SERVICES, REQUESTS, SERVICES, TWINS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
@@ -125,7 +125,9 @@ def _starve(trial: Trial) -> None:
             time.sleep(seconds)
 
 
-def _write_intentions(deployment: Deployment, services: Sequence[str], rows: list[Fields]) -> None:
+def _write_intentions(
+    deployment: CalledServices, services: Sequence[str], rows: list[Fields]
+) -> None:
     for service in services:
         deployment.write("service-intentions", service, {"Sources": rows})
 

@@ -12,7 +12,7 @@ from functools import partial
 from proconsul.dev.process import Process, end_all
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Host
-from tests.e2e.calls.deployment import Deployment, Instance, Proxy, wait
+from tests.e2e.calls.deployment import CalledServices, Instance, Proxy, wait
 from tests.e2e.calls.plan import ACROSS_THE_WAN, ALL_SERVICES, EXTERNAL, PATHS, THROUGH_TUNNELS
 from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import Stop
@@ -39,7 +39,7 @@ class Target:
         return Stop(at, self.paths, self.instance.name if self.instance else "")
 
 
-def application(deployment: Deployment) -> Target:
+def application(deployment: CalledServices) -> Target:
     instance = deployment.instances[0]
     return Target(
         [instance.application],
@@ -54,47 +54,47 @@ def _envoys(paths: Collection[str], *proxies: Proxy) -> Target:
     return Target([proxy.envoy for proxy in proxies], proxies=proxies, paths=paths)
 
 
-def _sidecars(deployment: Deployment) -> Target:
+def _sidecars(deployment: CalledServices) -> Target:
     instance = deployment.instances[0]
     return replace(_envoys(set(PATHS) - {"terminating"}, *instance.sidecars), instance=instance)
 
 
-def _called_gateway(deployment: Deployment) -> Target:
+def _called_gateway(deployment: CalledServices) -> Target:
     return _envoys(ACROSS_THE_WAN, deployment.mesh_gateway(deployment.world.host("dc1-g1")))
 
 
-def _calling_gateway(deployment: Deployment) -> Target:
+def _calling_gateway(deployment: CalledServices) -> Target:
     gateway = deployment.mesh_gateway(deployment.world.host("dc2-g1"))
     paths = ("two gateways", "terminating", "relayed")
     return _envoys(THROUGH_TUNNELS if deployment.layout.has_tunnels else paths, gateway)
 
 
-def _terminating_gateway(deployment: Deployment) -> Target:
+def _terminating_gateway(deployment: CalledServices) -> Target:
     return _envoys(("terminating",), deployment.terminating[0])
 
 
-def _agents(deployment: Deployment) -> Target:
+def _agents(deployment: CalledServices) -> Target:
     hosts = map(deployment.world.host, ("dc1-g1", "dc2-g1", "dc2-c1"))
     return Target(agents=[deployment.instances[0].host, *hosts])
 
 
-def _servers(deployment: Deployment) -> Target:
+def _servers(deployment: CalledServices) -> Target:
     return Target(agents=deployment.world.servers()[:2])
 
 
-def _instance_machine(deployment: Deployment) -> Target:
+def _instance_machine(deployment: CalledServices) -> Target:
     instance = deployment.instances[0]
     processes = [instance.application, *(proxy.envoy for proxy in instance.sidecars)]
     return Target(processes, [instance.host], instance.sidecars, PATHS, instance, instance.host)
 
 
-def _gateway_machine(deployment: Deployment) -> Target:
+def _gateway_machine(deployment: CalledServices) -> Target:
     host = deployment.terminating[1].host
     gateways = _envoys(ACROSS_THE_WAN, deployment.mesh_gateway(host), deployment.terminating[1])
     return replace(gateways, agents=[host], machine=host)
 
 
-Select = Callable[[Deployment], Target]
+Select = Callable[[CalledServices], Target]
 TARGETS: dict[str, tuple[str, Select]] = {
     "application": ("An application", application),
     "sidecar": ("A called sidecar", _sidecars),
@@ -109,18 +109,22 @@ TARGETS: dict[str, tuple[str, Select]] = {
 
 
 def set_maintenance(
-    deployment: Deployment, instance: Instance, services: Iterable[str] = ALL_SERVICES, *, on: bool
+    deployment: CalledServices,
+    instance: Instance,
+    services: Iterable[str] = ALL_SERVICES,
+    *,
+    on: bool,
 ) -> None:
     for service in services:
         _maintain(deployment, instance.host, f"{service}-{instance.name}", on=on)
 
 
-def _maintain(deployment: Deployment, host: Host, service_id: str, *, on: bool) -> None:
+def _maintain(deployment: CalledServices, host: Host, service_id: str, *, on: bool) -> None:
     path = f"/v1/agent/service/maintenance/{service_id}"
     deployment.world.api(host).put(path, enable=str(on).lower())
 
 
-def _maintain_proxy(deployment: Deployment, proxy: Proxy, *, on: bool) -> None:
+def _maintain_proxy(deployment: CalledServices, proxy: Proxy, *, on: bool) -> None:
     """Includes the sidecar's own registration, as `services drain` does."""
     registered = deployment.world.api(proxy.host).get("/v1/agent/services")
     for service_id in registered.keys() & {proxy.id, f"{proxy.id}-sidecar-proxy"}:
@@ -164,7 +168,7 @@ def _undrain(trial: Trial, target: Target) -> None:
         list(pool.map(undrain_proxy, target.proxies))
 
 
-def _start(deployment: Deployment, target: Target) -> None:
+def _start(deployment: CalledServices, target: Target) -> None:
     """Starts the programs of the target, and waits until they respond."""
     world = deployment.world
     for host in target.agents:

@@ -20,7 +20,7 @@ from typing import Any
 
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import Host, Software, WorldError, Worlds
-from tests.e2e.calls.deployment import ROOT, Deployment, deployed
+from tests.e2e.calls.deployment import ROOT, CalledServices, deployed
 from tests.e2e.calls.plan import REQUESTS, Layout, works_on_consul
 from tests.e2e.calls.traffic import INTERVAL_S, Traffic
 from tests.e2e.calls.verdict import COUNTERS, RECOVERY_S, Call, Facts, Fault, failing_s, find_faults
@@ -41,7 +41,7 @@ class Event:
 
 
 class Trial:
-    def __init__(self, deployment: Deployment, *, awaits_pools: bool) -> None:
+    def __init__(self, deployment: CalledServices, *, awaits_pools: bool) -> None:
         self.deployment = deployment
         self._awaits_pools = awaits_pools
         self.facts = Facts()
@@ -164,7 +164,7 @@ class Trials:
         self._deploy = partial(deployed, worlds, software)
         self._results = results
         self._stack = ExitStack()
-        self._running: dict[Layout, Deployment] = {}
+        self._running: dict[Layout, CalledServices] = {}
 
     def run(self, layout: Layout, event: Event) -> Result:
         deployment = self._running.pop(layout, None)
@@ -187,7 +187,7 @@ class Trials:
         self._stack.close()
 
 
-def _run_trial(deployment: Deployment, event: Event, results: Path | None) -> Result:
+def _run_trial(deployment: CalledServices, event: Event, results: Path | None) -> Result:
     """Plays the event and undoes it. The result is appended to the file `results`, as a line of JSON."""
     deployment.settle()
     # Pools settle for 20 s after a change. Only the recorded run has the time to wait for that.
