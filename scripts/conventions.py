@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from scripts import harness_rules
+
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("src", "scripts", "bench", "packaging", "tests")
 PACKAGE = "src/proconsul/"
@@ -103,6 +105,8 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
             yield from _url_literals(path, text)
         if path.startswith(VIEWS) and path not in DETECTORS_BESIDE_VIEWS:
             yield from _verdicts(path, module)
+        for line, message in harness_rules.check_module(path, module):
+            yield Violation(path, line, message)
 
 
 def _is_generated(text: str) -> bool:

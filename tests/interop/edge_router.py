@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,6 +32,7 @@ from proconsul.mesh.envoy.resources import FROM_AGENT, ResourceSet, XdsResource,
 from tests.interop.envoy_support import EnvoyProcess, HandSource, control_plane, running_envoy
 from tests.support.control_plane import ControlPlane
 from tests.support.edge_routes import SERVICES, Json, bind
+from tests.support.waiting import until
 
 
 @dataclass
@@ -66,6 +68,12 @@ class EdgeRouter:
         add_policies(self._assembly, listeners, inputs)
         resources = [*self.fixed, *self._assembly.resources]
         problems = self._assembly.finish().problems
+
+        async def has_marker() -> bool:
+            response = await self.call("/", {"host": f"v{self._version}"})
+            assert response.status == 418 or may_reject or not self._plane.shared.refusals
+            return response.status == 418
+
         # The fallbacks of filters follow the routes, so only a second version proves their arrival.
         for _ in range(2):
             self._version += 1
@@ -75,9 +83,7 @@ class EdgeRouter:
             )
             self._source.set("edge", ResourceSet.of([*resources, XdsResource.of("routes", routes)]))
             await self.envoy.ready()
-            while (await self.call("/", {"host": f"v{self._version}"})).status != 418:
-                assert may_reject or not self._plane.shared.refusals
-                await asyncio.sleep(0.01)
+            await until(has_marker, timeout_s=math.inf, interval_s=0.01)
         assert may_reject or not self._plane.shared.refusals
         return problems
 

@@ -61,3 +61,40 @@ def test_a_public_class_of_the_package_has_one_definition() -> None:
     ]
     assert messages("class _Plan: ...", "class _Plan: ...") == []
     assert messages("class Plan: ...", "class Plan: ...", folder="tests") == []
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("Popen([*OURS, 'agent', '-config-file', path])", "dev.World"),
+        ("launch(program, 'agent', f'-config-dir={folder}')", "dev.World"),
+        ("machine.types(f'proconsul agent -dev -bind {address} &')", "dev.World"),
+        ("while not ready():\n  time.sleep(0.1)", "`until`"),
+        (
+            "async def f():\n  while True:\n    if await ready(): break\n    await sleep(1)",
+            "`until`",
+        ),
+        ("def eventually(check: Callable[[], bool]): until(check, accept=bool)", "`until`"),
+    ],
+)
+def test_a_test_may_neither_start_agents_nor_wait_in_its_own_way(text: str, advice: str) -> None:
+    (message,) = messages(text, folder="tests/e2e")
+    assert advice in message
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "world.run_agent('agent', OURS, {}, '-dev')",
+        "node.stop('agent', 'connect')",
+        "run([peers.nomad(), 'agent', '-config', path])",
+        "while not stopped.is_set():\n  call()\n  time.sleep(0.1)",
+    ],
+)
+def test_the_one_harness_and_loops_that_make_load_are_accepted(text: str) -> None:
+    assert not messages(text, folder="tests/e2e")
+
+
+def test_an_exception_that_is_no_longer_needed_must_be_removed() -> None:
+    (violation,) = find_violations([("tests/e2e/setup_federation.py", "pass")])
+    assert violation.message == "lower its number in scripts/harness_rules.py to 0"

@@ -1,0 +1,195 @@
+"""Finds code that starts agents or waits in a way of its own, in the tests with real processes and in bench.
+
+`scripts/conventions.py` applies the rule, and `python -m scripts.harness_rules [CHECKOUT]` prints the counts.
+Only syntax is read. So an agent is missed if its command comes from a guide's page, or if systemd starts it.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from fnmatch import fnmatch
+from itertools import pairwise
+from pathlib import Path
+
+SUITES = (
+    "tests/e2e/",
+    "tests/interop/",
+    "tests/current/",
+    "tests/kubernetes/",
+    "tests/smoke/",
+    "bench/",
+)
+# The exceptions, by file. Lower a number, but never raise or add one.
+OWN_STARTS = {
+    # The command that starts the agent is the subject of the test.
+    "tests/e2e/*_platforms.py": 1,
+    "tests/e2e/test_container_image.py": 3,
+    "tests/e2e/test_drain_by_hand.py": 1,
+    "tests/e2e/test_way_in.py": 2,
+    # These run the commands that `setup` prints, in the shell of a machine.
+    "tests/e2e/setup_federation.py": 1,
+    "tests/e2e/test_everything_on.py": 1,
+    "tests/kubernetes/machines.py": 1,
+    # These time the start of a process, or read its memory after it has ended.
+    "bench/client_restart.py": 1,
+    "bench/hold/cluster.py": 1,
+    "bench/memory.py": 1,
+    "bench/raft_restart.py": 1,
+    "bench/start.py": 1,
+}
+OWN_LOOPS = {
+    # These observe for a fixed time, make load, or go on after their deadline.
+    "tests/e2e/*_hub_and_spokes.py": 1,
+    "tests/e2e/*_replication_on_a_narrow_link.py": 2,
+    "tests/e2e/calls/outages.py": 1,
+    "tests/e2e/test_quorum_faults.py": 1,
+    "tests/e2e/test_tunnel_floods.py": 2,
+    "tests/interop/test_rolling_replacement.py": 1,
+    "bench/federation.py": 1,
+    "bench/proxies/__main__.py": 1,
+    "bench/sites/simulated.py": 1,
+    "bench/stalled_visitors.py": 1,
+    "bench/table/production.py": 1,
+    # These record each attempt.
+    "bench/client_restart.py": 3,
+    "bench/registration.py": 1,
+    # This waits within another wait, and only the test's timeout ends it.
+    "tests/e2e/test_mesh_traffic.py": 1,
+}
+OWN_WAITERS = {
+    # One makes calls while it waits. The other is the real side of an interface that the simulation shares.
+    "tests/e2e/test_edge_acme.py": 1,
+    "tests/e2e/test_everything_on.py": 1,
+}
+
+_SHELL_START = re.compile(r"(consul|\}) agent [-{]|until .*proconsul \{")
+_OTHER_PROGRAM = re.compile(r"nomad|serf")
+_WAITER_NAME = re.compile(r"_?((call_)?until|eventually|settles|becomes|wait|wait_for)")
+_HARNESS_NAME = re.compile(
+    r"(World|Sites?|Cluster|Federation|Datacenter|Deployment|Mesh|Fleet|Pair)$"
+)
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+def check_module(path: str, module: ast.Module) -> Iterator[tuple[int, str]]:
+    """Yields a line and a message for each breach of the rule."""
+    if not path.startswith(SUITES):
+        return
+    nodes = list(ast.walk(module))
+    advice = "start agents with dev.World: from a WorldSpec, or by run_agent"
+    yield from _beyond(OWN_STARTS, path, _starts(nodes), advice)
+    advice = "wait with `until` of proconsul.dev.waiting or tests.support.waiting"
+    yield from _beyond(OWN_LOOPS, path, _loops(nodes), advice)
+    waiters = [node.lineno for node in nodes if isinstance(node, _FUNCTIONS) and _is_waiter(node)]
+    yield from _beyond(OWN_WAITERS, path, waiters, advice)
+
+
+def _beyond(
+    exceptions: Mapping[str, int], path: str, lines: list[int], advice: str
+) -> Iterator[tuple[int, str]]:
+    allowed = sum(count for pattern, count in exceptions.items() if fnmatch(path, pattern))
+    if len(lines) < allowed:
+        yield 1, f"lower its number in scripts/harness_rules.py to {len(lines)}"
+    elif len(lines) > allowed:
+        yield from ((line, f"{advice} ({allowed} are allowed here)") for line in sorted(lines))
+
+
+def _starts(nodes: list[ast.AST]) -> list[int]:
+    """Returns the lines with `"agent", "-flag"` among arguments, or with such a command for a shell."""
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    parts = {part for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
+    lines = []
+    for node in nodes:
+        match node:
+            case ast.List(words) | ast.Tuple(words) | ast.Call(args=words) if _runs_agent(words):
+                lines.append(node.lineno)
+            case ast.Constant(str()) | ast.JoinedStr() if (
+                node not in docstrings and node not in parts
+            ):
+                text = node.value if isinstance(node, ast.Constant) else ast.unparse(node)
+                if _SHELL_START.search(str(text)):
+                    lines.append(node.lineno)
+    return lines
+
+
+def _runs_agent(words: list[ast.expr]) -> bool:
+    return any(
+        isinstance(word, ast.Constant)
+        and word.value == "agent"
+        and re.match(r"f?['\"]-", ast.unparse(following))
+        and not _OTHER_PROGRAM.search(" ".join(map(ast.unparse, words[:position])))
+        for position, (word, following) in enumerate(pairwise(words))
+    )
+
+
+def _loops(nodes: list[ast.AST]) -> list[int]:
+    return [node.lineno for node in nodes if isinstance(node, ast.While) and _polls(node)]
+
+
+def _polls(loop: ast.While) -> bool:
+    """Returns True for a loop that sleeps and can end by itself.
+
+    A loop that runs until it is cancelled, until another task has ended or until the end of a stream makes
+    load. It does not wait.
+    """
+    inner = [node for statement in loop.body for node in ast.walk(statement)]
+    calls = [ast.unparse(node.func) for node in inner if isinstance(node, ast.Call)]
+    if not any(name.endswith("sleep") for name in calls):
+        return False
+    if isinstance(loop.test, ast.Constant):
+        return any(isinstance(node, ast.Return | ast.Break) for node in inner)
+    return not re.search(r"\.(is_set|done|recv|read\w*)\(", ast.unparse(loop.test))
+
+
+def _is_waiter(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    """Returns True for a function that is named like `until`, and takes any condition."""
+    return bool(_WAITER_NAME.fullmatch(function.name)) and "Callable[[]" in ast.unparse(
+        function.args
+    )
+
+
+def _is_preset(node: ast.AST) -> bool:
+    """Returns True for `partial(until, ...)`, which only binds a suite's defaults."""
+    is_call = isinstance(node, ast.Call)
+    return is_call and bool(re.match(r"partial\((\w+\.)?until, \w+=", ast.unparse(node)))
+
+
+def _census(path: str, nodes: list[ast.AST]) -> Iterator[tuple[str, str]]:
+    """Yields the title of a count and one of its members."""
+    starts = _starts(nodes)
+    if starts:
+        yield "files with the command line of an agent", path
+    for node in nodes:
+        if isinstance(node, ast.ClassDef):
+            name = f"{path}:{node.name}"
+            if _HARNESS_NAME.search(node.name):
+                yield "classes named like a harness", name
+            if any(node.lineno <= line <= (node.end_lineno or 0) for line in starts):
+                yield "classes with the command line of an agent", name
+        elif isinstance(node, _FUNCTIONS) and _is_waiter(node):
+            yield "functions that wait for any condition", path
+        elif _is_preset(node):
+            yield "defaults bound to until", path
+    for line in _loops(nodes):
+        yield "polling loops", f"{path}:{line}"
+
+
+def main() -> None:
+    """Prints each count with its members. The shared harness and its waiting functions are included."""
+    root = Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[1]
+    shared = ["src/proconsul/dev/*.py", "src/proconsul/testing/*.py", "tests/support/waiting.py"]
+    counts: dict[str, list[str]] = {}
+    for pattern in [*shared, *(f"{suite}**/*.py" for suite in SUITES)]:
+        for path in sorted(root.glob(pattern)):
+            nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+            for title, member in _census(str(path.relative_to(root)), nodes):
+                counts.setdefault(title, []).append(member)
+    for title, members in sorted(counts.items()):
+        print(f"{len(members)} {title}", *members, sep="\n    ")
+
+
+if __name__ == "__main__":
+    main()
