@@ -103,7 +103,7 @@ def assert_equal_replicas(ours: AgentProcess, theirs: AgentProcess) -> tuple[byt
         assert not (found := differences(*states)), "\n".join(found)
         return states
 
-    return until(equal, seconds=30)
+    return until(equal, timeout_s=30)
 
 
 def _values(data: bytes) -> list[Any]:
@@ -213,7 +213,7 @@ class ConsulFollower:
     def restart(self) -> None:
         """Starts the server with an empty state and an empty log file."""
         self.agent.stop()
-        (self.agent.path / "log").unlink(missing_ok=True)
+        self.agent.log_path.unlink(missing_ok=True)
         ready(self.agent.start("-dev"))
         self.index = 1000
 

@@ -39,18 +39,18 @@ from tests.interop.envoy_support import (
     connect_when_ready,
     control_plane,
     envoy_binary,
-    eventually,
     running_envoy,
     tls_echo,
 )
 from tests.support.control_plane import ControlPlane
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.peer
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
 
 
 @dataclasses.dataclass
-class World:
+class TwoGateways:
     source: HandSource
     plane: ControlPlane
     gateways: dict[str, tuple[str, int]]
@@ -98,7 +98,7 @@ class World:
 
 
 @contextlib.asynccontextmanager
-async def world(folder: Path) -> AsyncIterator[World]:
+async def world(folder: Path) -> AsyncIterator[TwoGateways]:
     envoy_binary()
     names = ["server.dc2.consul", "alpha.server.dc2.consul", f"web.default.dc2.internal.{TRUST}"]
     server = tls_echo("alpha", names, folder)
@@ -115,7 +115,7 @@ async def world(folder: Path) -> AsyncIterator[World]:
             dc: await stack.enter_async_context(running_envoy(f"gw-{dc}", port, folder))
             for dc in gateways
         }
-        built = World(source, plane, gateways, envoys, server)
+        built = TwoGateways(source, plane, gateways, envoys, server)
         try:
             yield built
         finally:
@@ -195,7 +195,9 @@ async def test_flowing_connection_survives_changes_and_restart_of_the_control_pl
         await w.plane.stop()
         assert await client.request("4") == "alpha:4"
         w.plane = await control_plane(w.source, port)
-        await eventually(lambda: w.plane.shared.pushes >= 2, "both Envoys are back")
+        await eventually(
+            lambda: w.plane.shared.pushes >= 2, "both Envoys are back", interval_s=0.01
+        )
         await asyncio.sleep(0.2)
         assert w.plane.shared.pushes == w.plane.streams == 2
         assert await client.request("5") == "alpha:5"
@@ -226,7 +228,7 @@ async def test_refused_configuration_is_logged_once_and_changes_nothing(
         client = await w.dial("server.dc2.consul")
         with caplog.at_level(logging.WARNING, "proconsul.envoy"):
             w.source.set("gw-dc1", broken(w.dc1()))
-            await eventually(lambda: w.plane.shared.refusals == 1, "the NACK")
+            await eventually(lambda: w.plane.shared.refusals == 1, "the NACK", interval_s=0.01)
             w.source.set("gw-dc1", broken(w.dc1()))
             await asyncio.sleep(0.2)
         assert w.plane.shared.refusals == 1
