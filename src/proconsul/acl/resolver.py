@@ -194,6 +194,13 @@ class TokenResolver:
         )
         return token, roles, policies
 
+    async def linked_rows(self, secret: str) -> object:
+        """Returns a value that stays equal only while a token has the same permissions in all datacenters.
+
+        Raises `AclNotFoundError`, `PermissionDeniedError`, `AclRemoteError`.
+        """
+        return await self._rows.with_token(secret or ANONYMOUS_SECRET, Until(), self._rows.links_of)
+
     def forget(self, noun: str, row_id: str) -> None:
         """Forgets everything that follows from a `token` (given by its secret), `policy` or `role`.
 

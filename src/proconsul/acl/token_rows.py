@@ -118,12 +118,18 @@ class TokenRows:
         if not has_links(token):
             embedded = embedded_policy(token)
             return [] if embedded is None else [embedded]
+        roles, linked = await self.links_of(token, until)
+        return valid_policies(token, roles, linked, datacenter or self._env.datacenter)
+
+    async def links_of(
+        self, token: ACLToken, until: Until
+    ) -> tuple[list[ACLRole], list[ACLPolicy]]:
+        """Returns the roles of a token, and the stored policies of both, wherever those are valid."""
         roles = await self.roles_of(token, until)
         ids = linked_policies(token, roles)
-        linked = await self._linked(
+        return roles, await self._linked(
             look=self._source.policy, cache=self._remote.policies, token=token, ids=ids, until=until
         )
-        return valid_policies(token, roles, linked, datacenter or self._env.datacenter)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]

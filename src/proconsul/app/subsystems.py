@@ -20,6 +20,7 @@ from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.branch_copies.endpoints import branch_copies
 from proconsul.federation.branch_lookups.endpoint import branch_lookups
+from proconsul.federation.groups.endpoints import group_findings
 from proconsul.federation.membership.confinement import confinement
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines
@@ -168,6 +169,7 @@ def _core_subsystems(
         catalog(context, network.gossip, datacenters),
         peering(context, peers.streams, consensus.raft),
         branch_lookups(context),
+        group_findings(context),
         key_value_store(context),
         shared_keys(context, federation.sites.others, lambda: consensus.raft.applied_index),
         sessions(context),

@@ -123,6 +123,8 @@ class Capability(Flag):
     """Serves the auth method `oidc`, and hides its client secret (ADR 96)."""
     PEOPLE = 1 << 60
     """Marks the leaves of people, and refuses those of removed ones (ADR 97)."""
+    DATACENTER_GROUPS = 1 << 62
+    """Stores `datacenter-group` entries, and serves their reads (ADR 99)."""
 
     @property
     def names(self) -> list[str]:

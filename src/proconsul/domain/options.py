@@ -51,6 +51,13 @@ class QueryMeta(GoStruct, frozen=True, gc=False):
     consistency_level: str = ""
     is_filtered: bool | UnsetType = field(default=UNSET, name="ResultsFilteredByACLs")
     """True if ACLs have hidden rows from a caller with a token. It does not affect `index`."""
+    missing_members: tuple[str, ...] | UnsetType = UNSET
+    """Set exactly if a group of datacenters has responded: the members for which it has nothing current."""
+
+    @property
+    def is_of_group(self) -> bool:
+        """True if the rows come from several datacenters, so that each has to say from which."""
+        return self.missing_members is not UNSET
 
 
 class QuerySource(GoStruct, frozen=True, gc=False):
@@ -67,6 +74,8 @@ class DatacentersRequest(QueryOptions, frozen=True, gc=False):
 
     for_reports: bool | UnsetType = UNSET
     """Only ours: leaves out those that give our datacenter no reports. A branch then lists only itself."""
+    with_groups: bool | UnsetType = UNSET
+    """Only ours: adds the names of the groups of datacenters."""
 
 
 class DCSpecificRequest(QueryOptions, frozen=True, gc=False):

@@ -59,10 +59,24 @@ def invitations_to(context: ServerContext, datacenter: str) -> list[inv.Invitati
     return [row for row in rows if row.datacenter == datacenter]
 
 
+def is_invited(context: ServerContext, datacenter: str) -> bool:
+    """Returns True if an invitation to the datacenter is neither revoked nor expired."""
+    record = context.membership.current
+    return any(
+        rules.find_invalidity(record, row, pins=row.pins, now_ns=context.unix_ns()) is None
+        for row in invitations_to(context, datacenter)
+    )
+
+
 async def create(
     context: ServerContext, request: inv.InviteRequest, site: Site, admitting: Roles
 ) -> inv.InviteResponse:
     """Stores an invitation and the `admitting` roles. Raises `DomainError` if no machine could use it."""
+    if context.groups.find(site.datacenter):
+        raise DomainError(
+            f"{site.datacenter} is a group of datacenters: choose another name, or first run"
+            f" `proconsul config delete -kind datacenter-group -name {site.datacenter}`"
+        )
     predecessor = _predecessor(context, request) if request.replaces else None
     wanted = request.roles or (predecessor.roles if predecessor else ())
     roles = tuple(role for role in ROLES if role in wanted) or (SERVER, GATEWAY)

@@ -121,6 +121,16 @@ class Forwarding(Peers, Protocol):
         ...
 
 
+class Groups(Protocol):
+    """Serves the names of groups of datacenters (ADR 99). Their feature supplies it."""
+
+    def check(self, method: Method, request: Any) -> None:
+        """Raises `DomainError` if a request uses a group for anything that groups do not serve."""
+
+    def endpoint(self, method: Method, datacenter: str) -> Endpoint | None:
+        """Returns the endpoint that answers on this server if `datacenter` is a group, or None."""
+
+
 class ForwardConfig(Struct, frozen=True):
     """Settings of the forwarder. `hold_s` is `performance.rpc_hold_timeout`."""
 
@@ -160,6 +170,7 @@ class Forwarder:
         check_write: Callable[[str, Any], None],
         branches: BranchLimits,
         is_branch: Callable[[str], bool],
+        groups: Groups | None = None,
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
 
@@ -169,6 +180,7 @@ class Forwarder:
         self._shield = shield or WriteShield()
         self._branches = branches
         self._is_branch = is_branch
+        self._groups = groups
         self._remote_catalog = {endpoint.method: endpoint for endpoint in remote_catalog}
         self._check_write = check_write
         self._accessor = accessor
@@ -257,7 +269,7 @@ class Forwarder:
     def _serve_peer(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes, branch: str = ""
     ) -> Awaitable[Any]:
-        if (prepared := self._prepare(endpoint, request, peer)) is not request:
+        if (prepared := self._prepare(endpoint, request, peer, branch)) is not request:
             request = prepared
             body = encode(prepared)
         return self._route(endpoint, request, body, peer.address, branch=branch)
@@ -407,8 +419,12 @@ class Forwarder:
             return msgspec.structs.replace(request, token=lent)
         return request
 
-    def _prepare(self, endpoint: Endpoint, request: Any, peer: PeerInfo | None = None) -> Any:
+    def _prepare(
+        self, endpoint: Endpoint, request: Any, peer: PeerInfo | None = None, branch: str = ""
+    ) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
+        if self._groups and not branch:  # The refusal would tell a branch which groups exist.
+            self._groups.check(endpoint.method, request)
         if endpoint.attribute is not None:
             request = endpoint.attribute(request, peer)
         named = getattr(request, "datacenter", "")
@@ -533,7 +549,8 @@ class Forwarder:
         if datacenter not in ("", self._config.datacenter):
             if branch:
                 raise rules.refusal(branch, "have a request passed on by a server")
-            if (substitute := self._local_substitute(method, is_own=is_own)) is not None:
+            group = self._groups and self._groups.endpoint(method, datacenter)
+            if (substitute := group or self._local_substitute(method, is_own=is_own)) is not None:
                 return await self._serve(substitute, request, source)
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped

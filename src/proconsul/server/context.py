@@ -36,6 +36,7 @@ from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.change_queue import ChangeQueue
 from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
+from proconsul.server.groups import GroupNames
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
 from proconsul.server.integrity_alerts import IntegrityAlerts
 from proconsul.server.membership import MembershipTracker
@@ -141,6 +142,7 @@ class ServerContext:
         self.changes = ChangeQueue()
         # These keep the context, so they get it once it has everything else.
         self.membership = MembershipTracker(self)
+        self.groups = GroupNames(self)
         self.shared_writes = fence(self)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""

@@ -55,3 +55,10 @@ def outbound_sites(federation: Federation) -> None:
     only_primary(federation)
     federation.add_outbound_only("dc2", t1="server,gateway")
     federation.add_outbound_only("dc3", "-branch", u1="server,gateway")
+
+
+def member_and_branch(federation: Federation) -> None:
+    """The primary dc1 with a client, the full member dc2, and the branch dc3."""
+    federation.add_datacenter("dc1", s1="server,gateway", c1="client")
+    federation.add_datacenter("dc2", t1="server,gateway")
+    federation.add_branch("dc3", u1="server,gateway")

@@ -60,6 +60,10 @@ class EntryGenerator:
             "acme-certificate": (1, self._order),
             "gateway-policy": (1, self._gateway_policy),
             "shared-keys": (2, self._shared_keys),
+            "datacenter-group": (
+                1,
+                lambda: {"Name": "eu", "Datacenters": self._some(("dc1", "*"))},
+            ),
             "route-policy": (1, lambda: {"Name": "r1", "RateLimit": {"Requests": 5}}),
         }
 

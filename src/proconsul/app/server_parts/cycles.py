@@ -34,6 +34,12 @@ class Cycles:
         """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""
         return self.forwarder.get().call(method, request, is_own=True)
 
+    def call_as_client(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        """Does the same for a caller's request. In a branch, it cannot use the methods of servers."""
+        return self.forwarder.get().call(method, request)
+
     def call_datacenter(
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:

@@ -55,6 +55,7 @@ def create_forwarder(
         is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
         gate=federation.gate,
+        groups=federation.groups,
     )
 
 

@@ -12,6 +12,11 @@ from typing import TYPE_CHECKING
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.cycles import Cycles
+from proconsul.compat.capabilities import Capability
+from proconsul.enrolment.invitations import is_invited
+from proconsul.federation.groups.endpoints import GroupCatalog
+from proconsul.federation.groups.follower import MemberRoutes
+from proconsul.federation.groups.reads import GroupReads
 from proconsul.federation.membership.condition import ConditionObserver
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.federation.membership.recovery import SnapshotRecovery
@@ -29,6 +34,7 @@ from proconsul.peering.streams import PeeringStreams
 from proconsul.peering.tracker import StreamTracker
 from proconsul.rpc.gate import CallGate
 from proconsul.runtime.workers import load
+from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.context import ServerContext
 from proconsul.server.integrity.comparison import ReplicaComparison
 from proconsul.server.operator.snapshots import Snapshots
@@ -94,6 +100,30 @@ class FederationParts:
         )
         hold_s = context.config.performance.rpc_hold_timeout_s
         self.gate = CallGate(self.condition, cluster.routes, hold_s)
+        context.groups.other_datacenters = self.sites.others
+        context.groups.is_invited = partial(is_invited, context)
+        self.groups = _group_catalog(consensus, cluster, cycles)
+
+
+def _group_catalog(
+    consensus: ConsensusParts, cluster: ClusterParts, cycles: Cycles
+) -> GroupCatalog:
+    context = consensus.context
+    router = consensus.router
+
+    def has_channels(member: str) -> bool:
+        if member == context.datacenter:
+            return True
+        return not context.is_branch and router.server_set(member).has(Capability.VIEWS)
+
+    routes = MemberRoutes(
+        cycles.call_as_client, has_channels, cluster.routes.outages, consensus.scope
+    )
+    return GroupCatalog(
+        context,
+        GroupReads(context, routes, cluster.acl, cluster.routes),
+        partial(nearest_datacenters, router, cluster.network.gossip),
+    )
 
 
 class PeeringParts:

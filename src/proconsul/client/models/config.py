@@ -113,6 +113,19 @@ class CookieConfig(Model):
     path: str = json_field("Path")
 
 
+class DatacenterGroupConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    datacenters: list[str] = json_field("Datacenters")
+    all_branches: bool = json_field("AllBranches")
+    branch_services: list[str] = json_field("BranchServices")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
 class DestinationConfig(Model):
     """An object of `config.put` and other operations."""
 

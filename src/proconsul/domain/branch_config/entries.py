@@ -65,6 +65,9 @@ def entry_for(
 
     The requests of `intention disconnect` are always included. They have only names, like intentions.
     """
+    if isinstance(entry, c.DatacenterGroupConfigEntry):
+        is_shared = shared_with(entry) & {branch, c.WILDCARD}
+        return entry if is_shared else entry.for_branch(branch, branches)
     copy = _disclosed(entry, branch)
     if copy and entry.KIND == c.MESH:
         requests = disconnects_for_branch(entry.meta, branches - {branch})
@@ -74,7 +77,7 @@ def entry_for(
 
 def distinguished(entry: c.ConfigEntry, branches: Set[str]) -> Set[str]:
     """Returns the branches that may get their own copy from `entry_for`. All others get the same one."""
-    names_sites = entry.KIND == c.MESH or isinstance(entry, c.SharedKeysConfigEntry)
+    names_sites = entry.KIND in (c.MESH, c.SHARED_KEYS, c.DATACENTER_GROUP)
     return branches if names_sites else shared_with(entry) & branches
 
 

@@ -71,7 +71,7 @@ def _effect(entry: c.ConfigEntry) -> str | None:
 
 def _withheld_fields(entry: c.ConfigEntry, branch: str) -> str | None:
     """Returns the names of the fields that differ in the branch, or None if it gets no copy."""
-    if entry.KIND in (*c.LOCAL_KINDS, c.SHARED_KEYS):
+    if entry.KIND in (*c.LOCAL_KINDS, c.SHARED_KEYS, c.DATACENTER_GROUP):
         return ""
     copy = entry_for(entry, branch)
     return (copy.meta or {}).get(WITHHELD, "") if copy else None

@@ -613,6 +613,8 @@ class IndexedNodeServiceList(QueryMeta, frozen=True, gc=False):
 
 class IndexedHealthChecks(QueryMeta, frozen=True, gc=False):
     health_checks: list[HealthCheck] | None = None
+    datacenters: list[str] | UnsetType = UNSET
+    """In the response of a group: the datacenter of each check, because checks have no field for it."""
 
 
 class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):

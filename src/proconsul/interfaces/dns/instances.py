@@ -46,6 +46,8 @@ class Shape(NamedTuple):
     ttl: int
     port: str = ""
     """The name of the port in SRV records. It is empty for the default port."""
+    is_group: bool = False
+    """True if `datacenter` is a group. Each instance is then shown as one of its own datacenter."""
 
 
 def address_record(name: Name | None, ip: bytes, qtype: int, ttl: int) -> ResourceRecord | None:
@@ -71,16 +73,17 @@ def alias_of(settings: DnsSettings, node: Node, host: str) -> Name:
     return alias
 
 
-def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
+def instances_of(common: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[InstanceRecords] = []
-    meta_of: dict[str, tuple[ResourceRecord, ...]] = {}
-    has_meta = shape.qtype == dns.SRV and shape.settings.options.enable_additional_node_meta_txt
+    meta_of: dict[tuple[str, str], tuple[ResourceRecord, ...]] = {}
+    has_meta = common.qtype == dns.SRV and common.settings.options.enable_additional_node_meta_txt
     for row in rows:
+        shape = common._replace(datacenter=row.node.datacenter) if common.is_group else common
         try:
             instance = _instance(shape, row)
             if instance is not None and has_meta and row.node.meta:
-                if (name := row.node.node) not in meta_of:
+                if (name := (shape.datacenter, row.node.node)) not in meta_of:
                     records = meta_records(node_name(shape, row.node), row.node, shape.ttl)
                     meta_of[name] = tuple(records)
                 instance = _with_meta(instance, meta_of[name])
@@ -146,7 +149,7 @@ def _srv_key(shape: Shape, row: CheckServiceNode) -> Hashable:
     settings = shape.settings
     dc = shape.datacenter
     address = addresses.service_address(settings, dc, row.service, dns.ANY)
-    return row.node.node, address, _port(shape, row)
+    return dc, row.node.node, address, _port(shape, row)
 
 
 def _port(shape: Shape, row: CheckServiceNode) -> int:

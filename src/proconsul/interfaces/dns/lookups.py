@@ -209,10 +209,12 @@ class Lookups:
         }
 
     async def has_datacenter(self, name: str) -> bool:
-        """Returns True if a datacenter is known. The name may be in any case. Raises like `node`."""
+        """Returns True for a known datacenter or group. The name may be in any case. Raises like `node`."""
         if name == self._settings.datacenter.lower():
             return True
-        request = o.DatacentersRequest(allow_stale=self._settings.options.allow_stale)
+        request = o.DatacentersRequest(
+            allow_stale=self._settings.options.allow_stale, with_groups=True
+        )
         known = await self._call(methods.CATALOG_LIST_DATACENTERS, request)
         return name in map(str.lower, known or ())
 

@@ -195,8 +195,9 @@ class ZoneResolver:
             return
         ttl = self.settings.ttl_of(lookup.service)
         datacenter = "" if lookup.peer else lookup.datacenter
-        shape = Shape(self.settings, datacenter, request.question.qtype, ttl, lookup.port)
-        await self._show(request, shape, rows, (lookup, request.question.qtype), reply)
+        qtype = request.question.qtype
+        shape = Shape(self.settings, datacenter, qtype, ttl, lookup.port, out.is_of_group)
+        await self._show(request, shape, rows, (lookup, qtype, out.is_of_group), reply)
 
     async def _virtual(self, request: DnsRequest, lookup: VirtualLookup, reply: DnsReply) -> None:
         try:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
@@ -24,6 +26,8 @@ from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, HealthChe
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.parse import parse_json
+from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER, not_a_datacenter
+from proconsul.domain.options import DatacentersRequest
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -37,14 +41,19 @@ from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import filtered_head
 from proconsul.net.http import Response
+from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
+from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import map_rows
 
 T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
+
+GROUPS_S = 1.0
+"""How long a registration waits to learn whether its upstreams name groups of datacenters."""
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
@@ -121,10 +130,35 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
         definition = await api.decode(_definition, req.request.body)
     replace = req.has("replace-existing-checks")
     api.on_definition(definition)
+    await _refuse_groups(api, definition)
     await api.agent.guarded.add_service(
         definition, replace_existing_checks=replace, token=api.token(req)
     )
     return Response()
+
+
+async def _refuse_groups(api: HttpApi, definition: ServiceDefinition) -> None:
+    """Raises `NoPathToDatacenterError` if an upstream names a group of datacenters.
+
+    A registration must work without servers. If they do not respond in time, the catalog refuses it later.
+    """
+    list_names = partial(api.agent.rpc, methods.CATALOG_LIST_DATACENTERS)
+    groups: set[str] = set()
+    with suppress(ProconsulError, TimeoutError):
+        if names := _upstream_datacenters(definition) - {"", api.config.datacenter}:
+            async with asyncio.timeout(GROUPS_S):
+                if names := names.difference(await list_names(DatacentersRequest()) or ()):
+                    known = await list_names(DatacentersRequest(with_groups=True))
+                    groups = names.intersection(known or ())
+    if groups:
+        raise not_a_datacenter(min(groups), USE_FAILOVER)
+
+
+def _upstream_datacenters(definition: ServiceDefinition) -> set[str]:
+    services = [definition.service]
+    if sidecar := definition.service.connect.sidecar_service:
+        services.append(decode_service_definition(sidecar).service)
+    return {row.datacenter for service in services for row in service.proxy.upstreams or ()}
 
 
 def _definition(body: bytes) -> ServiceDefinition:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
@@ -15,14 +16,16 @@ from proconsul.domain.catalog.types import (
     IndexedNodeServices,
     IndexedServiceNodes,
     IndexedServices,
+    Node,
     RegisterRequest,
 )
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.mesh.gateways import IndexedGatewayServices
 from proconsul.domain.options import (
     DatacentersRequest,
     DCSpecificRequest,
     NodeSpecificRequest,
+    QueryMeta,
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -30,7 +33,7 @@ from proconsul.interfaces.http.errors import decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.wan_view import view_for
+from proconsul.interfaces.http.wan_view import view_for, view_of_rows
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import CATALOG_SERVICES, DATACENTERS, LIST_SERVICES
 from proconsul.rpc import methods
@@ -115,7 +118,7 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     )
 
     def render(out: IndexedNodes) -> Response:
-        rows = Rows(out.nodes or [], view_for(api.config, request.datacenter))
+        rows = Rows(out.nodes or [], view_of_rows(api.config, request.datacenter, out))
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_LIST_NODES, request, render)
@@ -151,7 +154,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
     count(api, methods.CATALOG_SERVICE_NODES)
 
     def render(out: IndexedServiceNodes) -> Response:
-        rows = Rows(out.service_nodes or [], view_for(api.config, request.datacenter))
+        rows = Rows(out.service_nodes or [], view_of_rows(api.config, request.datacenter, out))
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_SERVICE_NODES, request, render, cache=CATALOG_SERVICES)
@@ -204,12 +207,12 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """Returns a `Node` and its `Services` by ID."""
     count(api, methods.CATALOG_NODE_SERVICES)
     request = node_request(api, req)
-    view = view_for(api.config, request.datacenter)
 
     def render(out: IndexedNodeServices) -> Response:
         head = api.meta(out, request)
         if (found := out.node_services) is None:
             return api.json(req, None, head)
+        view = _view_of_node(api, request, out, found.node)
         services = found.services or {}
         tree = {"Node": found.node and view(found.node), "Services": Rows(services, view)}
         return api.json(req, tree, head, cache=True)
@@ -221,12 +224,21 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """Returns a `Node` and its `Services` as a list."""
     count(api, methods.CATALOG_NODE_SERVICE_LIST)
     request = node_request(api, req)
-    view = view_for(api.config, request.datacenter)
 
     def render(out: IndexedNodeServiceList) -> Response:
         found = out.node_services
+        view = _view_of_node(api, request, out, found.node)
         services = None if found.services is None else Rows(found.services, view)
         tree = {"Node": found.node and view(found.node), "Services": services}
         return api.json(req, tree, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICE_LIST, request, render)
+
+
+def _view_of_node(
+    api: HttpApi, request: NodeSpecificRequest, out: QueryMeta, found: Node | None
+) -> Callable[..., View]:
+    """The node of a group says in which datacenter its services are."""
+    return view_for(
+        api.config, found.datacenter if found and out.is_of_group else request.datacenter
+    )

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog.types import IndexedCheckServiceNodes, IndexedHealthChecks
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.catalog.types import (
+    HealthCheck,
+    IndexedCheckServiceNodes,
+    IndexedHealthChecks,
+)
+from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.options import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -14,7 +18,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.wan_view import view_for
+from proconsul.interfaces.http.wan_view import view_of_rows
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc import methods
@@ -49,10 +53,19 @@ def _checks(
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedHealthChecks], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedHealthChecks) -> Response:
-        rows = Rows(out.health_checks or [], json_view)
+        checks = out.health_checks or []
+        if out.datacenters:
+            rows = Rows(list(zip(out.datacenters, checks, strict=False)), _check_of_member)
+        else:
+            rows = Rows(checks, json_view)
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(method, request, render)
+
+
+def _check_of_member(row: tuple[str, HealthCheck]) -> View:
+    datacenter, check = row
+    return json_view(check) | {"Datacenter": datacenter}
 
 
 def service(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -88,7 +101,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         found = out.nodes or []
         if only_passing:
             found = [instance for instance in found if instance.is_passing]
-        rows = Rows(found, view_for(api.config, request.datacenter))
+        rows = Rows(found, view_of_rows(api.config, request.datacenter, out))
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)

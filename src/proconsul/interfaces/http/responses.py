@@ -40,8 +40,15 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
         b"true" if meta.known_leader else b"false",
         last_contact_ms,
         meta.BACKEND,
-        filtered_head(bool(meta.is_filtered)),
+        filtered_head(bool(meta.is_filtered)) + _missing_head(meta),
     )
+
+
+def _missing_head(meta: QueryMeta) -> bytes:
+    if not meta.missing_members:
+        return b""
+    names = ",".join(quote(name, safe="") for name in meta.missing_members)
+    return b"X-Proconsul-Missing-Datacenters: %b\r\n" % names.encode()
 
 
 def filtered_head(is_filtered: bool) -> bytes:

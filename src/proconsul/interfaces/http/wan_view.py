@@ -6,6 +6,7 @@ Rows are translated while they are encoded. So long lists work in batches, and c
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from proconsul.domain.catalog.tagged_addresses import (
 )
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, ServiceNode
 from proconsul.domain.codec.json_view import View, json_view
+from proconsul.domain.options import QueryMeta
 
 _Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
 
@@ -28,6 +30,24 @@ def view_for(
     """Returns `json_view`, or its translating variant, for the nodes and services of a datacenter."""
     is_remote = is_imported or datacenter not in ("", config.datacenter)
     return _wan_view if config.translate_wan_addrs and is_remote else json_view
+
+
+def view_of_rows(config: RuntimeConfig, datacenter: str, out: QueryMeta) -> Callable[..., View]:
+    """Does the same for the rows of a response. Those of a group each name their own datacenter."""
+    if out.is_of_group and config.translate_wan_addrs:
+        return _member_view(config.datacenter)
+    return view_for(config, datacenter)
+
+
+@cache
+def _member_view(own_datacenter: str) -> Callable[..., View]:
+    """Returns the same function each time, so that equal documents share their encoding."""
+
+    def view(row: Node | ServiceNode | CheckServiceNode, nulls: bool = False) -> View:
+        node = row.node if isinstance(row, CheckServiceNode) else row
+        return json_view(row if node.datacenter == own_datacenter else _translate(row), nulls)
+
+    return view
 
 
 def _wan_view(row: _Row, nulls: bool = False) -> View:

@@ -6,6 +6,8 @@ import logging
 
 from msgspec.structs import replace
 
+from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import (
     LATER_KINDS,
     LOCAL_KINDS,
@@ -50,10 +52,11 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             continue
         try:
             check_among_others(context.store, entry)
+            context.groups.check_entries({entry_key(entry.KIND, entry.name): entry})
             if problem := context.raft_servers().unstorable(requirements(entry)):
                 raise RequestError(problem.reason)
             export_graph.check(context.store.tables, entry.KIND, entry.name, entry)
-        except (RequestError, StateError) as error:
+        except (DomainError, StateError) as error:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))

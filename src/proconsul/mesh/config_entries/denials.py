@@ -7,6 +7,7 @@ from proconsul.domain.acl.rules import WRITE, PolicyRules
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries.kinds import (
     BOUND_API_GATEWAY,
+    DATACENTER_GROUP,
     SERVICE_INTENTIONS,
     SHARED_KEYS,
     ConfigEntry,
@@ -18,7 +19,7 @@ _MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
 
 def read_denied(entry: ConfigEntry) -> MissingPermissionError:
     """Returns the error for a requested entry whose `can_read` is False."""
-    if entry.KIND == SHARED_KEYS:
+    if entry.KIND in (SHARED_KEYS, DATACENTER_GROUP):
         return MissingPermissionError("operator:read")
     if entry.can_read(_MESH_ONLY):
         return MissingPermissionError("mesh:read")
@@ -34,6 +35,8 @@ def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> PermissionDenied
     if isinstance(entry, SharedKeysConfigEntry):
         if authorizer.operator_write():
             return MissingPermissionError("key:write", entry.prefix)
+        return MissingPermissionError("operator:write")
+    if entry.KIND == DATACENTER_GROUP:
         return MissingPermissionError("operator:write")
     if entry.can_write(_MESH_ONLY):
         return MissingPermissionError("mesh:write")

@@ -190,6 +190,7 @@ class Directories:
     async def _check_final_state(self, changes: Sequence[TransactionChange]) -> None:
         tables = self._context.store.tables
         changed = {change.key: change.entry for change in changes if change.op != KEEP}
+        self._context.groups.check_entries(changed)
         metadata = dict(METADATA.rows(tables))
         stored = dict(tables.config_entries)
         for key, reason in await compute(try_changes, stored, changed, metadata):

@@ -111,6 +111,7 @@ class ConfigEntries:
             # The stored entry may have changed meanwhile.
             require_write(context.store, entry, call.authorizer)
             check_among_others(context.store, entry)
+            context.groups.check_entries({entry_key(entry.kind, entry.name): entry})
             return await self._commit(self.refuse_unreadable(request))
 
     async def _commit(self, request: ce.ConfigEntryRequest) -> bool:

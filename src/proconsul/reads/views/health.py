@@ -64,7 +64,7 @@ class ViewResponse(c.IndexedCheckServiceNodes, frozen=True, gc=False):
 
 
 class HealthViews:
-    """All views of a client agent. Their tasks run in `scope`."""
+    """The views of a client agent, or a server's in one member of groups. Their tasks run in `scope`."""
 
     def __init__(
         self,
@@ -164,6 +164,12 @@ class HealthViews:
             return None
         return await _select(replace(request, with_failover=False), view, (False, age_ns))
 
+    def forget(self, request: ServiceSpecificRequest) -> None:
+        """Ends the subscription of a request now, and not only when it has been unused for long."""
+        channel = self._channels.get(request.datacenter or self._datacenter)
+        if channel is not None and (view := channel.views.get(_key_of(request))) is not None:
+            channel.remove(view)
+
     async def _watch(
         self, request: ServiceSpecificRequest, channel: ViewChannel, view: View
     ) -> c.IndexedCheckServiceNodes:
@@ -220,7 +226,7 @@ class HealthViews:
         if not _is_eligible(request):
             return None
         datacenter = request.datacenter or self._datacenter
-        key = ViewKey(request.service_name, request.connect, request.token, request.peer_name or "")
+        key = _key_of(request)
         channel = self._channels.get(datacenter)
         if channel is not None and not request.min_query_index and not channel.admit_read():
             return None
@@ -258,7 +264,7 @@ class HealthViews:
         return channel
 
     async def _sweep(self) -> None:
-        while True:
+        while self._channels:
             await asyncio.sleep(SWEEP_S)
             is_scarce = max(self.count / VIEWS_MAX, self._memory.total / BYTES_MAX) > 0.75
             for channel in self._channels.values():
@@ -267,6 +273,11 @@ class HealthViews:
                     limit_s = IDLE_S if view.rows and not is_scarce else SHORT_IDLE_S
                     if view.is_refused or view.idle_s > limit_s:
                         channel.remove(view)
+        self._sweeping = None
+
+
+def _key_of(request: ServiceSpecificRequest) -> ViewKey:
+    return ViewKey(request.service_name, request.connect, request.token, request.peer_name or "")
 
 
 def _is_eligible(request: ServiceSpecificRequest) -> bool:

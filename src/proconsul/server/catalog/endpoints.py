@@ -103,7 +103,8 @@ class Catalog:
     async def list_datacenters(self, request: o.DatacentersRequest, _call: Call) -> list[str]:
         if request.for_reports and self._context.is_branch:
             return [self._context.datacenter]
-        return self._datacenters() or [self._context.datacenter]
+        groups = self._context.groups.stored() if request.with_groups else ()
+        return (self._datacenters() or [self._context.datacenter]) + [row.name for row in groups]
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
         catalog, call = catalog_for(self._context, request.peer_name, call)

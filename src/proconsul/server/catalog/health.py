@@ -141,7 +141,7 @@ class HealthEndpoints:
             rows = yield from wanted.select(rows)
             if request.health_filter_type:
                 rows = yield from filter_rows(
-                    rows, partial(_is_healthy, request.health_filter_type)
+                    rows, partial(passes_health_filter, request.health_filter_type)
                 )
             rows = near(self._context, request, rows, lambda row: row.node.node)
             result = acl.result(index, c.IndexedCheckServiceNodes(nodes=rows), watch)
@@ -163,7 +163,8 @@ class HealthEndpoints:
         ]
 
 
-def _is_healthy(filter_type: int, row: c.CheckServiceNode) -> bool:
+def passes_health_filter(filter_type: int, row: c.CheckServiceNode) -> bool:
+    """Returns True if an instance is healthy enough for a request's `health_filter_type`."""
     return not row.is_critical if filter_type == _EXCLUDE_CRITICAL else row.is_passing
 
 

@@ -23,6 +23,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
 from proconsul.domain.operator.types import (
     RestoreReport,
     SnapshotOp,
@@ -115,6 +116,8 @@ class Snapshots:
         """Returns the response and the archive, which the caller must read to the end or close."""
         routes = self._routes
         if request.datacenter not in ("", self._context.datacenter):
+            if self._context.groups.find(request.datacenter):
+                raise not_a_datacenter(request.datacenter)
             if self._context.is_branch:
                 raise refusal(self._context.datacenter, "save or restore a snapshot")
             return await self._to_datacenter(request, body)

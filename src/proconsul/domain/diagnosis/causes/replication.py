@@ -75,6 +75,16 @@ NOT_LEADER = PlainCause(
     investigate("check that there is a leader that runs proconsul"),
     follows_from=(routes.NO_LEADER,),
 )
+GROUP_NAME_TAKEN = PlainCause(
+    "group-name-taken",
+    Component.REPLICATION,
+    Severity.WARNING,
+    "A datacenter has the name of a group of datacenters, so lookups of that name reach only the datacenter.",
+    investigate(
+        "write the group under another name, change the clients that use it, and run"
+        " `proconsul config delete -kind datacenter-group -name {name}`"
+    ),
+)
 KEYS_LAG = PlainCause(
     "keys-lag",
     Component.REPLICATION,

@@ -6,7 +6,7 @@ Each kind is a subclass of `ConfigEntry` in a module of its own, and `kinds` has
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Annotated, Self, TypeVar
 
@@ -123,6 +123,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
     def jwt_providers(self) -> set[str]:
         """Returns the names of the `jwt-provider` entries that this entry refers to."""
         return set()
+
+    def named_datacenters(self) -> Iterable[str]:
+        """Returns the values of the fields that name a datacenter. They may include "" and `*`."""
+        return ()
 
     def linked_names(self) -> Iterator[tuple[str, str]]:
         """Yields (field, value) of the services, datacenters and paths from which Envoy's names are made."""

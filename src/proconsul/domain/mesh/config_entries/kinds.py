@@ -18,6 +18,10 @@ from proconsul.domain.mesh.config_entries.certificates import (
     FileSystemCertificateConfigEntry,
     InlineCertificateConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.datacenter_group import (
+    DATACENTER_GROUP,
+    DatacenterGroupConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     DELETE,
@@ -96,6 +100,7 @@ from proconsul.domain.mesh.config_entries.terminating_gateway import (
 __all__ = [
     "API_GATEWAY",
     "BOUND_API_GATEWAY",
+    "DATACENTER_GROUP",
     "DEFAULT_NAMESPACE",
     "DELETE",
     "DELETE_CAS",
@@ -129,6 +134,7 @@ __all__ = [
     "AnyConfigEntry",
     "BoundAPIGatewayConfigEntry",
     "ConfigEntry",
+    "DatacenterGroupConfigEntry",
     "EdgeEntry",
     "ExportedServicesConfigEntry",
     "FileSystemCertificateConfigEntry",
@@ -189,6 +195,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         HTTPRouteConfigEntry,
         TCPRouteConfigEntry,
         SharedKeysConfigEntry,
+        DatacenterGroupConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

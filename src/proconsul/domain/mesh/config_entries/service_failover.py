@@ -38,6 +38,10 @@ class ServiceFailoverConfigEntry(ConfigEntry, frozen=True, gc=False):
         return is_listed and datacenter not in (self.separate or ())
 
     @override
+    def named_datacenters(self) -> list[str]:
+        return [*(self.datacenters or ()), *(self.separate or ())]
+
+    @override
     def problems(self) -> Iterator[str]:
         if not self.name or (WILDCARD in self.name and self.name != WILDCARD):
             yield 'Name must be the name of one service, or "*" for all services'

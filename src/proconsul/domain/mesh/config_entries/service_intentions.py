@@ -136,6 +136,10 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         )
 
     @override
+    def named_datacenters(self) -> Iterator[str]:
+        return (source.datacenter for source in self.sources or () if source.datacenter)
+
+    @override
     def problems(self) -> Iterator[str]:
         yield from _service_problems("", self)
         yield from jwt_problems("JWT", self.jwt)

@@ -109,6 +109,10 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
         return {target.service for target in local} - {"", self.name}
 
     @override
+    def named_datacenters(self) -> Iterator[str]:
+        return (value for field, value in self.linked_names() if field.startswith("Datacenter"))
+
+    @override
     def linked_names(self) -> Iterator[tuple[str, str]]:
         for target in self._targets():
             yield "Service", target.service

@@ -5,7 +5,6 @@ Consul does not have this kind. The keys and the state of the copies are in `dom
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Self
 
@@ -14,9 +13,9 @@ from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.match_checks import name_problems
-from proconsul.util.goquote import go_quote
+from proconsul.domain.mesh.config_entries.members import is_chosen, member_problems, normal_names
 
 SHARED_KEYS = "shared-keys"
 _PREFIX_LENGTH_MAX = 512
@@ -35,8 +34,9 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     def includes(self, datacenter: str, *, is_branch: bool) -> bool:
         """Returns True if this datacenter gets the keys, unless it is the primary."""
-        names = self.datacenters or ()
-        return datacenter in names or WILDCARD in names or (is_branch and self.all_branches)
+        return is_chosen(
+            datacenter, self.datacenters, all_branches=self.all_branches, is_branch=is_branch
+        )
 
     def omitted(self, full_members: Iterable[str]) -> list[str] | None:
         """Returns those of these datacenters that the entry does not include, sorted, or None."""
@@ -44,9 +44,12 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
         return sorted(names) or None
 
     @override
+    def named_datacenters(self) -> Iterable[str]:
+        return self.datacenters or ()
+
+    @override
     def normalize(self) -> Self:
-        names = sorted({name.lower() for name in self.datacenters or ()})
-        return replace(super().normalize(), datacenters=names or None)
+        return replace(super().normalize(), datacenters=normal_names(self.datacenters))
 
     @override
     def problems(self) -> Iterator[str]:
@@ -59,9 +62,7 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield f"Prefix must have at most {_PREFIX_LENGTH_MAX} printable characters"
         if not (self.datacenters or self.all_branches):
             yield 'no datacenter would get the keys: set Datacenters to names or ["*"], or set AllBranches'
-        for name in self.datacenters or ():
-            if not re.fullmatch(r"[a-z0-9_-]+|\*", name):
-                yield f'Datacenters: {go_quote(name[:64])} is neither the name of a datacenter nor "*"'
+        yield from member_problems(self.datacenters)
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

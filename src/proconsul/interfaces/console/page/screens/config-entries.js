@@ -53,6 +53,7 @@ const KINDS = {
   "tcp-route": { Parents: [{ Name: "edge", SectionName: "" }], Services: [{ Name: "" }] },
   "gateway-policy": { TrustedProxies: [] },
   "route-policy": { RateLimit: { RequestsPerClient: 100 } },
+  "datacenter-group": { Datacenters: ["*"] },
   "shared-keys": { Prefix: "", Datacenters: ["*"] },
   "acme-certificate": { Hostnames: [""], AgreeToTerms: false },
 };
@@ -98,7 +99,7 @@ export function configEntries() {
  */
 function mayWrite(kind, name) {
   const dc = isLocal({ Kind: kind }) ? "" : primary();
-  if (kind === "shared-keys") return may("operator:write", "", dc);
+  if (kind === "shared-keys" || kind === "datacenter-group") return may("operator:write", "", dc);
   const writesMesh = may("mesh:write", "", dc);
   if (!kind.startsWith("service-") || (kind === "service-failover" && name === "*")) return writesMesh;
   const permission = kind === "service-intentions" ? "intention:write" : "service:write";

@@ -1,0 +1,102 @@
+"""The config entry `datacenter-group`: one name for the catalogs of several datacenters (ADR 99).
+
+Consul does not have this kind. `federation.groups` serves the reads.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Set
+from typing import Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.mesh.config_entries.members import is_chosen, member_problems, normal_names
+
+DATACENTER_GROUP = "datacenter-group"
+NAMES_MAX = 1024
+"""The limit for `Datacenters`, and for `BranchServices`."""
+SERVICE_CHARS_MAX = 256
+NAME_A_MEMBER = "name one of its members"
+USE_FAILOVER = f"{NAME_A_MEMBER}, or let calls fail over with a service-failover entry"
+
+
+def not_a_datacenter(name: str, remedy: str = NAME_A_MEMBER) -> NoPathToDatacenterError:
+    """Returns the error for a request that groups do not serve. Callers treat it as an unknown datacenter."""
+    return NoPathToDatacenterError(
+        f"{name} is a group of datacenters, which only lists nodes, services and their health: {remedy}"
+    )
+
+
+class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`datacenter-group`. Its name is not that of a datacenter when it is written."""
+
+    KIND = DATACENTER_GROUP
+    NEEDS = Capability.DATACENTER_GROUPS
+
+    datacenters: list[str] | None = None
+    all_branches: bool = False
+    branch_services: list[str] | None = None
+
+    def includes(self, datacenter: str, *, is_branch: bool) -> bool:
+        """Returns True if the datacenter contributes rows.
+
+        A branch can register any name, so `*` does not include it. Otherwise each new shop could add
+        addresses to every service of the group.
+        """
+        names = set(self.datacenters or ()) - ({WILDCARD} if is_branch else set())
+        return is_chosen(datacenter, names, all_branches=self.all_branches, is_branch=is_branch)
+
+    def for_branch(self, branch: str, branches: Set[str]) -> Self | None:
+        """Returns a branch's copy, which does not say what the other `branches` contribute.
+
+        Returns None if no member would remain.
+        """
+        is_member = self.includes(branch, is_branch=True)
+        names = set(self.datacenters or ()) - branches | ({branch} if is_member else set())
+        services = self.branch_services if is_member else None
+        copy = replace(self, all_branches=False, branch_services=services, meta=None)
+        return replace(copy, datacenters=sorted(names)) if names else None
+
+    @override
+    def named_datacenters(self) -> Iterable[str]:
+        return self.datacenters or ()
+
+    @override
+    def normalize(self) -> Self:
+        return replace(
+            super().normalize(),
+            datacenters=normal_names(self.datacenters),
+            branch_services=normal_names(self.branch_services),
+        )
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if not re.fullmatch(r"[a-z0-9_-]{1,63}", self.name):
+            yield 'Name must look like that of a datacenter: up to 63 of a-z, 0-9, "-" and "_"'
+        yield from super().problems()
+        services = self.branch_services or ()
+        if not (self.datacenters or self.all_branches):
+            yield 'the group would have no members: set Datacenters to names or ["*"], or set AllBranches'
+        if max(len(self.datacenters or ()), len(services)) > NAMES_MAX:
+            yield f"Datacenters and BranchServices may each have at most {NAMES_MAX} names"
+        yield from member_problems(self.datacenters)
+        if self.all_branches and not services:
+            yield "branches would contribute nothing: list their services in BranchServices"
+        if services and not (self.all_branches or set(self.datacenters or ()) - {WILDCARD}):
+            yield 'BranchServices needs branches, and "*" includes none: name some, or set AllBranches'
+        if any(not 0 < len(name) <= SERVICE_CHARS_MAX or WILDCARD in name for name in services):
+            yield f'BranchServices must have whole names of up to {SERVICE_CHARS_MAX} characters, without "*"'
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return authorizer.operator_read()
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.operator_write()

@@ -1,0 +1,225 @@
+"""Answers one read of a group: it blocks, collects what each member contributes, and adds the metadata.
+
+`federation.groups.endpoints` says how the rows of each method are merged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Mapping
+from functools import partial
+from typing import Any, TypeAlias
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from proconsul.acl.remote_rows import AclRemoteError
+from proconsul.acl.resolver import TokenResolver
+from proconsul.domain.base import encode
+from proconsul.domain.errors import AccessDeniedError, DatacenterNotAvailableError
+from proconsul.federation.groups.follower import MemberRoutes
+from proconsul.federation.groups.rows import (
+    Contribution,
+    GroupSubject,
+    MemberRows,
+    listed_rows,
+    member_rows,
+    reason_of,
+)
+from proconsul.federation.groups.views import Grants, GroupMember, GroupView, GroupViews
+from proconsul.reads.query_cache import REQUEST_BYTES_MAX
+from proconsul.rpc.blocking import wait_s
+from proconsul.rpc.forward import Forwarding
+from proconsul.rpc.table import ResultT
+from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.sweeper import Sweeper
+from proconsul.server.context import ServerContext
+from proconsul.util.errors import ProconsulError
+from proconsul.util.listing import some_names
+from proconsul.util.steps import Steps
+
+UNKNOWN_INDEX_S = 0.5
+"""How long a query waits if its index is above the view's, and so from another server or process. A client
+that alternates between two servers, or never lowers its index, would otherwise spin."""
+MERGED_S = 5.0
+"""How long a response is shared. Coordinates change the order of `near` without a new index."""
+MERGED_MAX = 512
+MERGED_ROWS_MAX = 250_000
+"""The limits for the responses that equal requests share, and for their rows together."""
+
+Merge: TypeAlias = Callable[[list[Contribution]], Steps[ResultT]]
+"""Returns the response, given the contributions in the order of the members' names."""
+
+
+class GroupReads:
+    """The reads of all groups on one server."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        routes: MemberRoutes,
+        tokens: TokenResolver,
+        forwarding: Forwarding,
+    ) -> None:
+        self._context = context
+        self._routes = routes
+        self._tokens = tokens
+        self._forwarding = forwarding
+        self.views = GroupViews(context, routes, self._grants_of)
+        self._merged: dict[Hashable, SingleFlight[Any]] = {}
+        self._merged_rows = 0
+        self._sweeper = Sweeper(self._forget_merged)
+
+    async def read(
+        self, name: str, subject: GroupSubject, request: Any, merge: Merge[ResultT]
+    ) -> ResultT:
+        """Returns the response to a request for the method `name`. Raises `ProconsulError`."""
+        view = await self._changed_view(subject, request)
+        if request.require_consistent:
+            return await self._consistent(view, request, merge)
+        encoded = encode(replace(request, token="", min_query_index=0, max_query_time_ns=0))
+        age_ns = max((follower.age_ns for follower in view.followers.values()), default=0)
+        key = name, view.index, encoded  # No other view has this index, so it stands for the token.
+        if (flight := self._merged.get(key)) is None:
+            parts, failures = _followed(view, allow_stale=request.allow_stale)
+            if failures and not parts:
+                raise _unavailable(request.datacenter, failures, "no member has responded")
+            flight = SingleFlight.of_steps(partial(_merged, merge, parts, failures, view.index))
+            if len(encoded) <= REQUEST_BYTES_MAX:
+                self._share(key, flight, sum(len(part.rows) for part in parts))
+        response: ResultT = await flight
+        if not (age_ns and request.allow_stale):
+            return response
+        return replace(response, known_leader=False, last_contact_ns=age_ns)
+
+    async def _changed_view(self, subject: GroupSubject, request: Any) -> GroupView:
+        """Returns the view once its index exceeds the caller's, or the time is over."""
+        context = self._context
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        current = partial(self.views.current, request.datacenter, subject, request.token)
+        view = await current()
+        if view.index > request.min_query_index:
+            return view
+        timeout_s = wait_s(request.max_query_time_ns, context.blocking_limits, context.rng)
+        if view.index < request.min_query_index:
+            timeout_s = min(timeout_s, UNKNOWN_INDEX_S)
+        while view.index <= request.min_query_index and (left_s := began + timeout_s - clock()) > 0:
+            await view.wait(left_s)
+            view = await current()
+        return view
+
+    async def _consistent(self, view: GroupView, request: Any, merge: Merge[ResultT]) -> ResultT:
+        """Asks the leader of every member.
+
+        If they differ from the view, the response gets an index that the view never has. The caller's next
+        blocking query then returns soon, whichever of the two was newer.
+        """
+        members = list(view.followers)
+        calls = (self._ask(view.subject, member, request.token) for member in members)
+        parts = []
+        failures = {}
+        for member, outcome in zip(members, await run_concurrently("group", calls), strict=True):
+            if isinstance(outcome, Exception):
+                failures[member.name] = outcome
+            else:
+                parts.append(_contribution(view.subject, member, outcome, None))
+        if failures:
+            raise _unavailable(request.datacenter, failures, "a consistent read needs every member")
+        is_followed = (parts, {}) == _followed(view, allow_stale=False)
+        index = view.index if is_followed else next(self.views.indexes)
+        return await run_steps(_merged(merge, parts, {}, index))
+
+    async def _ask(
+        self, subject: GroupSubject, member: GroupMember, token: str
+    ) -> MemberRows | Exception:
+        request = replace(
+            subject.request, datacenter=member.name, token=token, require_consistent=True
+        )
+        try:
+            response = await self._routes.call(subject.method, request)
+            is_branch = member.services is not None
+            return await run_steps(member_rows(response, member.name, is_branch=is_branch))
+        except (ProconsulError, TimeoutError) as error:
+            return error
+
+    async def _grants_of(self, token: str) -> Grants:
+        """Raises `AccessDeniedError` if the token is no longer valid.
+
+        Other datacenters see a local token as the anonymous one, or as the one that is lent to it.
+        """
+        if not self._tokens.enabled:
+            return ()
+        try:
+            grants = [await self._tokens.linked_rows(token)]
+        except AclRemoteError:
+            return None
+        try:
+            if self._forwarding.is_local_token(token):
+                lent = self._forwarding.discovery_token(token)
+                grants += [await self._tokens.linked_rows(secret) for secret in ("", lent)]
+        except ProconsulError:
+            return None
+        return tuple(grants)
+
+    def _share(self, key: Hashable, flight: SingleFlight[Any], rows: int) -> None:
+        if len(self._merged) >= MERGED_MAX or self._merged_rows > MERGED_ROWS_MAX:
+            self._forget_merged()
+        self._merged[key] = flight
+        self._merged_rows += rows
+        self._sweeper.schedule(MERGED_S)
+
+    def _forget_merged(self) -> None:
+        self._merged.clear()
+        self._merged_rows = 0
+
+
+def _followed(
+    view: GroupView, *, allow_stale: bool
+) -> tuple[list[Contribution], dict[str, Exception]]:
+    """Returns the contributions of the members that have rows, and the errors of all that are not current."""
+    parts = []
+    failures: dict[str, Exception] = {}
+    for member, follower in view.followers.items():
+        failure = follower.failure or (None if allow_stale else follower.lacks_leader)
+        if failure is not None:
+            failures[member.name] = failure
+        if follower.last is not None and (failure is None or view.keeps_rows):
+            parts.append(_contribution(view.subject, member, follower.last, failure))
+    return parts, failures
+
+
+def _contribution(
+    subject: GroupSubject, member: GroupMember, found: MemberRows, failure: Exception | None
+) -> Contribution:
+    rows = found.rows
+    if member.services is not None:
+        rows = listed_rows(subject, rows, member.services)
+    return Contribution(member.name, rows, found.is_filtered, failure)
+
+
+def _merged(
+    merge: Merge[ResultT], parts: list[Contribution], failures: Mapping[str, Exception], index: int
+) -> Steps[ResultT]:
+    return replace(
+        (yield from merge(parts)),
+        index=index,
+        known_leader=True,
+        is_filtered=any(part.is_filtered for part in parts) or UNSET,
+        missing_members=tuple(failures),
+    )
+
+
+def _unavailable(group: str, failures: Mapping[str, Exception], problem: str) -> ProconsulError:
+    """Returns the members' own error if all of them have refused the token."""
+    name, first = next(iter(failures.items()))
+    if isinstance(first, AccessDeniedError) and all(
+        isinstance(error, AccessDeniedError) for error in failures.values()
+    ):
+        return first.with_traceback(None)
+    return DatacenterNotAvailableError(
+        f"the group {group} lacks {some_names(list(failures))}, and {problem}."
+        f" The error of {name} is {reason_of(first)}"
+    )
