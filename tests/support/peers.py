@@ -203,6 +203,11 @@ def nginx() -> str:
     return _daemon("sbin/nginx")
 
 
+def haproxy() -> str:
+    """Returns the path of the load balancer."""
+    return _daemon("sbin/haproxy")
+
+
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
     return _daemon("sbin/unbound")

@@ -9,8 +9,11 @@ from unittest import mock
 import dns.message
 import pytest
 
+from proconsul.compat.releases import BASELINE
 from proconsul.federation.groups import rows, views
 from proconsul.federation.groups.follower import MemberLink
+from proconsul.federation.sync import replica
+from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.groups import (
@@ -79,11 +82,10 @@ def test_a_branch_contributes_only_if_it_is_named_and_only_the_listed_services(
     assert [row["CheckID"] for row in checks if row["Datacenter"] == "dc3"] == ["web"]
 
 
-def test_a_hostile_branch_changes_only_its_own_listed_rows(federation: Federation) -> None:
+def test_a_branch_that_sends_too_much_silences_only_itself(federation: Federation) -> None:
     define(federation, **WITH_BRANCHES)
     s1 = federation["s1"]
-    forged = instance(node="n2") | {"Datacenter": "dc3"}
-    federation["u1"].put("/v1/catalog/register", forged)
+    register(federation["u1"], node="n2")
     watcher = Watcher(s1, WEB)
     await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1", "dc3/n2", within_s=3)
     with mock.patch.object(rows, "BRANCH_BYTES_MAX", 10_000):
@@ -115,7 +117,7 @@ def test_a_silent_member_keeps_critical_instances_until_it_is_removed(
     await_places(watcher, federation, "dc1/n1", "dc2/n1", within_s=3)
     s1.get("/v1/health/state/critical?dc=eu")
     federation.cut_link("dc1", "dc2")
-    await_places(watcher, federation, "dc1/n1", "dc2/n1!", within_s=10)
+    await_places(watcher, federation, "dc1/n1", "dc2/n1!", within_s=15)
     assert missing(watcher.last) == ["dc2"]
     began = federation.now
     assert places(s1.get(f"{WEB}&passing")) == ["dc1/n1"]
@@ -150,7 +152,7 @@ def test_last_known_rows_end_with_the_permissions_that_fetched_them(
     watcher = Watcher(s1, WEB, token["SecretID"])
     await_places(watcher, federation, "dc2/n1", within_s=3)
     federation.cut_link("dc1", "dc2")
-    await_places(watcher, federation, "dc2/n1!", within_s=10)
+    await_places(watcher, federation, "dc2/n1!", within_s=15)
     assert s1.get(WEB, other) == []
     if loss == "deleted":
         s1.http("DELETE", f"/v1/acl/token/{token['AccessorID']}")
@@ -335,3 +337,58 @@ def test_a_datacenter_wins_over_a_group_of_its_name(federation: Federation) -> N
     assert places(s1.get("/v1/health/service/web?dc=dc2")) == ["dc2/n1"]
     assert s1.put("/v1/kv/a?dc=dc2")
     assert "dc2 is both a datacenter and a group" in s1.status().output
+
+
+@pytest.mark.slow
+def test_an_election_drops_no_instance_but_a_lost_quorum_does_unless_reads_are_stale(
+    federation: Federation,
+) -> None:
+    for name in ("t2", "t3"):
+        federation.add("dc2", name, "server")
+    federation.until(lambda: federation.has_all_voters("dc2"))
+    define(federation)
+    s1 = federation["s1"]
+    watchers = [Watcher(s1, path) for path in (WEB, f"{WEB}&stale", "/v1/catalog/nodes?dc=eu")]
+    federation.sleep(2)
+    federation["t1"].run("operator raft transfer-leader")
+    federation.leader("dc2").restart()
+    federation.sleep(30)
+    assert not any(missing(response) for row in watchers for _, response in row.responses)
+    for name in ("t2", "t3"):
+        federation[name].stop("agent")
+    await_places(watchers[0], federation, "dc1/n1", "dc2/n1!", within_s=60)
+    await_places(watchers[1], federation, "dc1/n1", "dc2/n1", within_s=1)
+    assert watchers[1].last.headers["X-Consul-KnownLeader"] == "false"
+    federation["t2"].start("agent")
+    await_places(watchers[0], federation, "dc1/n1", "dc2/n1", within_s=60)
+    federation.until(lambda: not missing(watchers[2].last), 10)
+
+
+@pytest.mark.slow
+def test_watchers_follow_a_new_site_and_a_confined_one(federation: Federation) -> None:
+    define(federation, **WITH_BRANCHES)
+    register(federation["t1"], "db")
+    web, db = (Watcher(federation["s1"], path) for path in (WEB, WEB.replace("web", "db")))
+    register(federation.add_branch("dc4", v1="server,gateway")[0])
+    await_places(web, federation, "dc1/n1", "dc2/n1", "dc3/n1", "dc4/n1", within_s=10)
+    assert places(db.last.json()) == ["dc2/n1"]
+    federation.confine("dc2")
+    await_places(db, federation, within_s=2)
+
+
+@pytest.mark.slow
+def test_an_older_branch_contributes_without_getting_the_entry(federation: Federation) -> None:
+    s1 = federation["s1"]
+    u1 = federation["u1"]
+    with (
+        mock.patch.object(Primary, "_capabilities", return_value=BASELINE.capabilities.to_tag()),
+        mock.patch.object(replica, "THIS_BUILD", BASELINE),
+    ):
+        u1.restart()
+        federation.until(u1.is_ready)
+        register(u1)
+        s1.put("/v1/config", group_entry(**WITH_BRANCHES))
+        s1.put("/v1/config", {"Kind": "service-defaults", "Name": "later"})
+        federation.until(lambda: u1.get("/v1/config/service-defaults/later"))
+        assert b"No path to datacenter" in u1.http("GET", WEB).body
+        federation.until(lambda: places(s1.get(WEB)) == ["dc3/n1"])

@@ -34,6 +34,8 @@ from proconsul.util.errors import ProconsulError
 
 FIRST_RESPONSE_S = 2.0
 """How long readers wait for a member's first response. It may need a new connection through two gateways."""
+HEARTBEAT_NS = 5 * 10**9
+"""A heartbeat takes about 1 kB on the link. A silent member is noticed after two of them and a probe."""
 REDIAL_S = 0.5
 UNCHANGED_S = 0.1
 """A blocking query that brings nothing new takes at least this long, so that no member makes us spin."""
@@ -95,7 +97,7 @@ class MemberLink:
         """Makes one call of a channel. A missed heartbeat makes the server probe the member."""
         try:
             async with asyncio.timeout_at(deadline):
-                return await self._routes.call(method, request)
+                return await self._routes.call(method, replace(request, heartbeat_ns=HEARTBEAT_NS))
         except TimeoutError:
             error = TransportError("no response in time", safe_to_retry=True)
         if self.name != self._context.datacenter:

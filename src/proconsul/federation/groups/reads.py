@@ -80,7 +80,7 @@ class GroupReads:
         if request.require_consistent:
             return await self._consistent(view, request, merge)
         encoded = encode(replace(request, token="", min_query_index=0, max_query_time_ns=0))
-        age_ns = max((follower.age_ns for follower in view.followers.values()), default=0)
+        ages_ns = [row.age_ns for row in view.followers.values() if row.age_ns or row.lacks_leader]
         key = name, view.index, encoded  # No other view has this index, so it stands for the token.
         if (flight := self._merged.get(key)) is None:
             parts, failures = _followed(view, allow_stale=request.allow_stale)
@@ -90,9 +90,9 @@ class GroupReads:
             if len(encoded) <= REQUEST_BYTES_MAX:
                 self._share(key, flight, sum(len(part.rows) for part in parts))
         response: ResultT = await flight
-        if not (age_ns and request.allow_stale):
+        if not (ages_ns and request.allow_stale):
             return response
-        return replace(response, known_leader=False, last_contact_ns=age_ns)
+        return replace(response, known_leader=False, last_contact_ns=max(ages_ns))
 
     async def _changed_view(self, subject: GroupSubject, request: Any) -> GroupView:
         """Returns the view once its index exceeds the caller's, or the time is over."""

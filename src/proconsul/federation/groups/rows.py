@@ -126,7 +126,8 @@ def listed_rows(subject: GroupSubject, rows: list[Any], services: Set[str]) -> l
     """
     names = services & {subject.service} if subject.service else services
     if subject.method is methods.CATALOG_LIST_SERVICES:
-        return [row for row in rows if go_lower(row[0]) in names]
+        # Clients watch each name in the list, and a name has many spellings.
+        return list({name: row for row in rows if (name := go_lower(row[0])) in names}.values())
     if subject.method is methods.HEALTH_SERVICE_NODES:
         return [row for row in rows if go_lower(row.service.service) in names]
     nodes = {row.node for row in rows if go_lower(row.service_name) in names}

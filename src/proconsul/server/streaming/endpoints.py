@@ -281,7 +281,8 @@ class Channels:
             raise
         now = channel.idle_since = self._clock()
         spread_s = len(self._channels) / HEARTBEATS_PER_S
-        channel.heartbeat_s = min(max(spread_s, s.HEARTBEAT_S_MIN), s.HEARTBEAT_S_MAX)
+        asked_s = (request.heartbeat_ns or 0) / 1e9
+        channel.heartbeat_s = min(max(spread_s, asked_s, s.HEARTBEAT_S_MIN), s.HEARTBEAT_S_MAX)
         if request.is_idle:
             channel.heartbeat_s = s.IDLE_HEARTBEAT_S
         current_s = next(iter(channel.pending.values()), now) - arrived
