@@ -29,6 +29,7 @@ from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.change_queue import ChangeQueue
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
+from proconsul.server.groups import GroupNames
 from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.membership import MembershipTracker
@@ -133,6 +134,7 @@ class ServerInMemory:
         context: Any = self
         self.primary_appeared = Signal()
         self.membership = MembershipTracker(self)
+        self.groups = GroupNames(context)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
             witness=SimpleNamespace(respond=_no_work, has_left=lambda _: False),

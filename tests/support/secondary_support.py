@@ -15,6 +15,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.context import ServerContext
+from proconsul.server.groups import GroupNames
 from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
 from proconsul.server.replication.source import Primary
 from proconsul.settings.services import Connect
@@ -47,6 +48,7 @@ class Secondary:
             replication_token=lambda: "secret",
         )
         self.primary_appeared = self.metrics = None
+        self.groups = GroupNames(self)  # type: ignore[arg-type]
         self.primary = Primary(self)  # type: ignore[arg-type]
 
     @property

@@ -51,6 +51,11 @@ class QueryMeta(GoStruct, frozen=True, gc=False):
     consistency_level: str = ""
     is_filtered: bool | UnsetType = field(default=UNSET, name="ResultsFilteredByACLs")
     """True if ACLs have hidden rows from a caller with a token. It does not affect `index`."""
+
+
+class CatalogMeta(QueryMeta, frozen=True, gc=False):
+    """The common part of the responses that a group of datacenters can give, too (ADR 99)."""
+
     missing_members: tuple[str, ...] | UnsetType = UNSET
     """Set exactly if a group of datacenters has responded: the members for which it has nothing current."""
 

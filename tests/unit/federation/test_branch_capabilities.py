@@ -80,8 +80,10 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
     kinds = [struct for kind, struct in c.ENTRY_TYPES.items() if kind not in DENIABLE_KINDS]
     copied = [struct for struct in kinds if entry_for(struct(meta={"branches": "*"}), "shop")]
     assert c.ServiceConfigEntry in copied
+    # A branch that lacks the whole kind of groups gets no entry, and then cannot use their names.
+    known = OUTDATED.capabilities | c.DatacenterGroupConfigEntry.NEEDS
     for struct in (*copied, ACLToken, ACLRole, ACLPolicy):
-        assert not has_unreadable_restriction(filled(struct, str, "^$"), OUTDATED.capabilities), (
+        assert not has_unreadable_restriction(filled(struct, str, "^$"), known), (
             f"An older branch would ignore a part of {struct.__name__}. If that allows nothing more, give"
             " the field Tag.DROPPABLE. Otherwise add a denial to domain/branch_config/readable.py"
         )

@@ -52,7 +52,7 @@ class ChannelRequest(QueryOptions, frozen=True, gc=False):
     is_idle: bool | UnsetType = UNSET
     """True asks for `IDLE_HEARTBEAT_S` from the next poll on."""
     heartbeat_ns: Int64 | UnsetType = UNSET
-    """Asks for heartbeats that are at least this far apart, up to `HEARTBEAT_S_MAX`. 0.3.0 ignores it."""
+    """Asks for heartbeats that are at least this far apart, up to `HEARTBEAT_S_MAX`."""
 
 
 class ViewOp(IntEnum):

@@ -27,7 +27,7 @@ from proconsul.domain.fields import (
     untagged,
     with_fields,
 )
-from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.domain.options import CatalogMeta, QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 
 META_WAN_FEDERATION = "consul-wan-federation"
@@ -585,11 +585,11 @@ class DeregisterRequest(WriteRequest, frozen=True, gc=False):
     peer_name: Imported[str] = UNSET
 
 
-class IndexedNodes(QueryMeta, frozen=True, gc=False):
+class IndexedNodes(CatalogMeta, frozen=True, gc=False):
     nodes: list[Node] | None = None
 
 
-class IndexedServices(QueryMeta, frozen=True, gc=False):
+class IndexedServices(CatalogMeta, frozen=True, gc=False):
     services: dict[str, list[str]] | None = None
     peer_name: str | UnsetType = UNSET
     """Confirms that these are a peer's services. Consul 1.8 would ignore the request's peer."""
@@ -599,25 +599,25 @@ class IndexedServiceList(QueryMeta, frozen=True, gc=False):
     services: list[ServiceName] | None = None
 
 
-class IndexedServiceNodes(QueryMeta, frozen=True, gc=False):
+class IndexedServiceNodes(CatalogMeta, frozen=True, gc=False):
     service_nodes: list[ServiceNode] | None = None
 
 
-class IndexedNodeServices(QueryMeta, frozen=True, gc=False):
+class IndexedNodeServices(CatalogMeta, frozen=True, gc=False):
     node_services: NodeServices | None = None
 
 
-class IndexedNodeServiceList(QueryMeta, frozen=True, gc=False):
+class IndexedNodeServiceList(CatalogMeta, frozen=True, gc=False):
     node_services: NodeServiceList = NodeServiceList()
 
 
-class IndexedHealthChecks(QueryMeta, frozen=True, gc=False):
+class IndexedHealthChecks(CatalogMeta, frozen=True, gc=False):
     health_checks: list[HealthCheck] | None = None
     datacenters: list[str] | UnsetType = UNSET
     """In the response of a group: the datacenter of each check, because checks have no field for it."""
 
 
-class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
+class IndexedCheckServiceNodes(CatalogMeta, frozen=True, gc=False):
     nodes: list[CheckServiceNode] | None = None
     failover: list[Neighbor] | UnsetType = UNSET
     """For `with_failover`, unless an instance is passing: the datacenters to ask next."""

@@ -22,10 +22,10 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.mesh.gateways import IndexedGatewayServices
 from proconsul.domain.options import (
+    CatalogMeta,
     DatacentersRequest,
     DCSpecificRequest,
     NodeSpecificRequest,
-    QueryMeta,
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -236,7 +236,7 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def _view_of_node(
-    api: HttpApi, request: NodeSpecificRequest, out: QueryMeta, found: Node | None
+    api: HttpApi, request: NodeSpecificRequest, out: CatalogMeta, found: Node | None
 ) -> Callable[..., View]:
     """The node of a group says in which datacenter its services are."""
     return view_for(

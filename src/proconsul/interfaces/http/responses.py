@@ -6,7 +6,7 @@ import hashlib
 import re
 from urllib.parse import quote
 
-from proconsul.domain.options import QueryMeta
+from proconsul.domain.options import CatalogMeta, QueryMeta
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
 from proconsul.net.http import Request, Response
 
@@ -45,7 +45,7 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
 
 
 def _missing_head(meta: QueryMeta) -> bytes:
-    if not meta.missing_members:
+    if not isinstance(meta, CatalogMeta) or not meta.missing_members:
         return b""
     names = ",".join(quote(name, safe="") for name in meta.missing_members)
     return b"X-Proconsul-Missing-Datacenters: %b\r\n" % names.encode()

@@ -19,7 +19,7 @@ from proconsul.domain.catalog.tagged_addresses import (
 )
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, ServiceNode
 from proconsul.domain.codec.json_view import View, json_view
-from proconsul.domain.options import QueryMeta
+from proconsul.domain.options import CatalogMeta
 
 _Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
 
@@ -32,7 +32,7 @@ def view_for(
     return _wan_view if config.translate_wan_addrs and is_remote else json_view
 
 
-def view_of_rows(config: RuntimeConfig, datacenter: str, out: QueryMeta) -> Callable[..., View]:
+def view_of_rows(config: RuntimeConfig, datacenter: str, out: CatalogMeta) -> Callable[..., View]:
     """Does the same for the rows of a response. Those of a group each name their own datacenter."""
     if out.is_of_group and config.translate_wan_addrs:
         return _member_view(config.datacenter)

@@ -17,7 +17,7 @@ from proconsul.domain.catalog import subscriptions as s
 from proconsul.domain.catalog import types as c
 from proconsul.domain.diagnosis.edge_summary import EdgeSummary
 from proconsul.domain.operator.types import Usage
-from proconsul.domain.options import QueryMeta
+from proconsul.domain.options import CatalogMeta, QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -113,10 +113,10 @@ def _confined(method: Method, request: Any, response: Any, branch: str) -> Any:
     if isinstance(response, QueryMeta):
         # With index 0, a watch would not block. The text would become a header of HTTP.
         response = replace(response, index=_index(response.index), consistency_level="")
-        if response.is_of_group or (
-            isinstance(response, c.IndexedHealthChecks) and response.datacenters
-        ):
-            raise WireError("it speaks for a group of datacenters")
+    if isinstance(response, CatalogMeta) and (
+        response.is_of_group or getattr(response, "datacenters", None)
+    ):
+        raise WireError("it speaks for a group of datacenters")
     if isinstance(response, q.PreparedQueryExecuteResponse):
         response = _executed(request, response, branch)
     if isinstance(response, Usage) and set(response.usage or ()) - {branch}:
