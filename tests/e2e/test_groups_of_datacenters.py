@@ -27,8 +27,10 @@ from tests.support import peers
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 
 GROUP = "eu"
-PROMETHEUS, TRAEFIK, HAPROXY = 9090, 8080, 8081
-PUBLIC = {"a": "127.0.0.11", "b": "127.0.0.12", "c": "127.0.0.13", "d": "127.0.0.14"}
+PROMETHEUS = 9090
+TRAEFIK = 8080
+HAPROXY = 8081
+PUBLIC = {"a": "127.0.0.11", "b": "127.0.0.12", "c": "127.0.0.13", "e": "127.0.0.14"}
 """The address of each instance."""
 HAPROXY_CONFIG = f"""
 resolvers consul
@@ -151,12 +153,12 @@ def test_unchanged_programs_follow_a_service_across_datacenters(
         consul = world.api(world.host("dc3-s1"))
         assert b"No path" in consul.request("GET", f"/v1/health/service/web?dc={GROUP}")[2]
 
-        register(world, "dc2", "d")
+        register(world, "dc2", "e")
         consul.put("/v1/catalog/deregister", {"Node": "web", "ServiceID": "c"})
-        balancers.await_instances("one instance comes and one goes", "abd")
+        balancers.await_instances("one instance comes and one goes", "abe")
 
         network.cut(world.host("dc2-g1"), "in", on=True)
-        balancers.await_instances("a datacenter falls silent", "a", critical="bd")
+        balancers.await_instances("a datacenter falls silent", "a", critical="be")
         network.cut(world.host("dc2-g1"), "in", on=False)
-        balancers.await_instances("it returns", "abd")
+        balancers.await_instances("it returns", "abe")
         proof.isolated(world)
