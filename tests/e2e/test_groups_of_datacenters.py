@@ -130,7 +130,7 @@ def register(world: World, datacenter: str, name: str) -> None:
 def test_unchanged_programs_follow_a_service_across_datacenters(
     worlds: Worlds, tmp_path: Path
 ) -> None:
-    local = {"translate_wan_addrs": True, "ports": {"dns": 8600}}
+    local = {"translate_wan_addrs": True, "ports": {"http": 8500, "grpc": 8502, "dns": 8600}}
     datacenters = (
         DatacenterSpec("dc1", agent_config=local),
         DatacenterSpec("dc2"),

@@ -178,7 +178,7 @@ def test_watchers_share_followers_which_end_when_nobody_asks(federation: Federat
         Watcher(federation[name], f"{path}&wait=30s") for path in paths for name in ("s1", "c1")
     ]
     federation.until(lambda: all(watcher.responses for watcher in watchers))
-    federation.sleep(2)
+    federation.sleep(3)
     assert follower_count(s1) == 3
     with mock.patch.object(MemberLink, "read", autospec=True, side_effect=MemberLink.read) as read:
         register(federation["t1"], node="n2")

@@ -37,6 +37,9 @@ FIRST_RESPONSE_S = 2.0
 HEARTBEAT_NS = 5 * 10**9
 """A heartbeat takes about 1 kB on the link. A silent member is noticed after two of them and a probe."""
 REDIAL_S = 0.5
+FIRST_WAITS_S = (1, 8, 64)
+"""The waits of the first blocking queries. A change of the token's policies starts a new follower, and
+reaches the member at about the same time. If it arrives between two queries, nothing wakes the second one."""
 UNCHANGED_S = 0.1
 """A blocking query that brings nothing new takes at least this long, so that no member makes us spin."""
 MEMORY_FACTOR = 3
@@ -165,9 +168,12 @@ class MemberFollower:
         backoff = Backoff(FIRST_RETRY_S, QUERY_RETRY_S)
         clock = asyncio.get_running_loop().time
         index = 0
+        waits_s = iter(FIRST_WAITS_S)
         while True:
             began = clock()
             request = replace(self._request, min_query_index=index, allow_stale=not index)
+            if index:
+                request = replace(request, max_query_time_ns=next(waits_s, 0) * 10**9)
             try:
                 response = await self.link.read(self._method, request)
                 is_changed = await self._accept(response)
