@@ -53,6 +53,18 @@ class QueryMeta(GoStruct, frozen=True, gc=False):
     """True if ACLs have hidden rows from a caller with a token. It does not affect `index`."""
 
 
+class CatalogMeta(QueryMeta, frozen=True, gc=False):
+    """The common part of the responses that a group of datacenters can give, too (ADR 99)."""
+
+    missing_members: tuple[str, ...] | UnsetType = UNSET
+    """Set exactly if a group of datacenters has responded: the members for which it has nothing current."""
+
+    @property
+    def is_of_group(self) -> bool:
+        """True if the rows come from several datacenters, so that each has to say from which."""
+        return self.missing_members is not UNSET
+
+
 class QuerySource(GoStruct, frozen=True, gc=False):
     """The location of the caller, for sorting by distance."""
 
@@ -67,6 +79,8 @@ class DatacentersRequest(QueryOptions, frozen=True, gc=False):
 
     for_reports: bool | UnsetType = UNSET
     """Only ours: leaves out those that give our datacenter no reports. A branch then lists only itself."""
+    with_groups: bool | UnsetType = UNSET
+    """Only ours: adds the names of the groups of datacenters."""
 
 
 class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
