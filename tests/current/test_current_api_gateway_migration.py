@@ -40,7 +40,13 @@ from tests.support.edge_entries import (
     tcp_route,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(1800),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 HOSTNAME = "shop.test"
 PLAIN = 8080

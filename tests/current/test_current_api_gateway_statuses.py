@@ -28,7 +28,12 @@ from tests.support.edge_entries import (
     tcp_route,
 )
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(900),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 GATEWAYS = 30
 KINDS = ("api-gateway", "bound-api-gateway", "http-route", "tcp-route")

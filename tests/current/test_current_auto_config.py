@@ -11,7 +11,7 @@ from tests.interop.acl_support import acl_ready, call, call_json
 from tests.interop.agent_support import OURS, until
 from tests.support.issuer_support import Issuer, public_pem
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 @pytest.mark.parametrize(("servers", "program"), [PROGRAMS, PROGRAMS[::-1]])

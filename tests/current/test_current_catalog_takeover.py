@@ -25,7 +25,7 @@ from tests.support.takeover_attempts import (
     attempts,
 )
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 PAGE = ROOT / "docs/explanation/security-model.md"
 

@@ -17,7 +17,7 @@ from tests.interop.acl_support import MASTER, acl_ready, call, call_json, plain
 from tests.interop.agent_support import AgentProcess, until
 from tests.support.trees import differences
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 VARIABLE = re.compile(
     r".*(Index|Time|At|Hash|PEM|Cert|KeyID|RootID)|SerialNumber|Valid.*|Not(Before|After)|StableSince|LastTerm|Version"

@@ -6,8 +6,12 @@ import json
 import os
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import current
 from tests.interop.dataplane_support import RECORDING, running_site, transcript
+
+pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 def test_the_recording_is_true(tmp_path: Path) -> None:

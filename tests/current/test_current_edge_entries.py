@@ -28,7 +28,12 @@ from tests.support.edge_samples import (
     mutations,
 )
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.nightly,
+    pytest.mark.timeout(300),
+    pytest.mark.given("CONSUL"),
+]
 
 BY_THE_SPECIFICATION = {".Hostnames[0]='*.b'", ".Rules[0].Services[0].Weight=0"}
 OWN_WORDING = re.compile(

@@ -12,7 +12,7 @@ from tests.current.test_current_intentions import QUORUM, beside, lead
 from tests.interop.agent_support import Agents, current, ready, until
 from tests.support.extension_entries import authz, defaults, lua, override
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 @pytest.fixture

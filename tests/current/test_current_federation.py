@@ -16,7 +16,13 @@ from tests.e2e.deployment_checks import CHECKS, active_id, everywhere, leaf_chai
 from tests.e2e.deployments import CURRENT, OURS, run_by
 from tests.e2e.e2e_support import nothing_exchanged, status_shows
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 ROLES = {"its-secondary": (CURRENT, OURS), "its-primary": (OURS, CURRENT)}
 

@@ -21,7 +21,12 @@ from tests.interop.acl_support import acl_ready, acls, call, call_json
 from tests.interop.agent_support import STEADY, AgentProcess, Agents, current, ready, until
 from tests.support.trees import differences
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(400),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 MESH = {"enabled": True}
 RULES = {

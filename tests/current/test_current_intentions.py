@@ -31,7 +31,7 @@ from tests.interop.intention_histories import (
     write_randomly,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 ROOT, REPLICATION = (f"{digit * 8}-2222-3333-4444-555555555555" for digit in "12")
 RULES = (

@@ -37,7 +37,12 @@ from tests.interop.agent_support import (
 from tests.interop.quorum_support import insist, leader_of, voters
 from tests.support.kept_records import assert_same_records, records_in, replayed, state_in
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(400),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 COMMON: dict[str, Any] = {
     "disable_update_check": True,

@@ -5,9 +5,13 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import AgentProcess, Agents, agreed, until
 from tests.interop.mesh_ca_support import accepted
 from tests.interop.quorum_support import Cluster
+
+pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path: Path) -> None:

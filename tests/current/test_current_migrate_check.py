@@ -8,8 +8,12 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, current, ready, until
 from tests.interop.migration_rehearsal import check_predictions
+
+pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 ROOT = "00000000-0000-4000-8000-000000000001"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "default": ROOT}}

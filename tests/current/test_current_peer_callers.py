@@ -20,7 +20,12 @@ from tests.interop.envoy_support import envoy_binary
 from tests.interop.peer_callers_support import HOST, Callers, allow, serve_applications
 from tests.interop.peer_stream_support import Side, changes_arrive
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 PROTOCOLS = {"db": "tcp", "api": "http"}
 
 

@@ -12,7 +12,12 @@ from tests.interop.agent_support import OURS, Agents, current, until
 from tests.interop.peer_remedies import heal, problem_of, restore, snapshot_of
 from tests.interop.peer_stream_support import Side, changes_arrive
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 
 def test_the_printed_commands_repair_the_restore_of_an_acceptor_of_consul(tmp_path: Path) -> None:

@@ -12,7 +12,12 @@ from tests.current.roles_support import PROGRAMS, command_of
 from tests.interop.agent_support import OURS, AgentProcess, Agents, current, until
 from tests.interop.peer_stream_support import Side, changes_arrive, deletion_arrives
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 
 @pytest.mark.parametrize("deleting", ["acceptor", "dialer"])

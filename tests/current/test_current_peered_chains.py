@@ -14,7 +14,7 @@ from tests.current.roles_support import PROGRAMS, datacenter
 from tests.current.test_current_clients import compare
 from tests.interop.agent_support import AgentProcess
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 OVERRIDES = {"OverrideMeshGateway": {"Mode": "remote"}, "OverrideConnectTimeout": "7s"}
 
 

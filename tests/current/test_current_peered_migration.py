@@ -16,7 +16,12 @@ from tests.interop.acl_support import MASTER, acls, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, current, until
 from tests.interop.peer_stream_support import Side, deletion_arrives
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(900),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 
 @pytest.mark.parametrize("role", ["acceptor", "dialer"])

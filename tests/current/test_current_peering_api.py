@@ -29,7 +29,7 @@ from tests.current.roles_support import PROGRAMS, command_of
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import AgentProcess, Agents, until
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 VARIABLE = {
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}": "<id>",

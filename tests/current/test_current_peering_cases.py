@@ -14,6 +14,8 @@ from tests.e2e.deployments import CURRENT, OURS
 from tests.e2e.peered_clusters import Pair, cluster_spec, peered_clusters
 from tests.e2e.test_cases_of_peers import *  # noqa: F403 - the same tests, with another pair
 
+pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
+
 
 @pytest.fixture(
     scope="module", params=[(CURRENT, OURS), (OURS, CURRENT)], ids=["we dial", "we accept"]

@@ -21,7 +21,13 @@ from tests.e2e.peering_events import (
     rotate_ca,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(3000)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(3000),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 
 @pytest.mark.parametrize("role", ["acceptor", "dialer"])

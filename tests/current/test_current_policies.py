@@ -23,7 +23,7 @@ from tests.support.policy_histories import (
     random_steps,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 _VARYING = {
     "ID", "LegacyID", "Hash", "CreateIndex", "ModifyIndex",

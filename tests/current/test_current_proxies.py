@@ -27,6 +27,8 @@ from tests.support.issuer_support import Issuer
 pytestmark = [
     pytest.mark.peer,
     pytest.mark.parametrize(("near", "far"), [PROGRAMS, PROGRAMS[::-1]]),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
 ]
 
 APPLICATION, WEB, DB, LEGACY, ROUTED, INGRESS, MESH_GATEWAY = range(7000, 7007)

@@ -30,7 +30,13 @@ from tests.e2e.e2e_support import first_servers, leader_of, nothing_exchanged, s
 from tests.e2e.migration_load import Applications, Seen
 from tests.e2e.migration_steps import replace
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(1800),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 KINDS = ("write", "read", "look up", "wait", "resolve", "watch", "allowed call", "denied call")
 

@@ -13,7 +13,12 @@ import pytest
 from tests.interop.agent_support import OURS, Agents, current, until
 from tests.interop.peer_stream_support import Side
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(300),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 _NAMES = [name + suffix for name in ("web", "db", "api") for suffix in ("", "-sidecar-proxy")]
 _SERVICES: list[dict[str, Any]] = [

@@ -12,7 +12,7 @@ from tests.interop.acl_support import acl_ready, call, call_json, cli
 from tests.interop.agent_support import OURS, AgentProcess, until
 from tests.support.kept_records import FEATURE_GATES, state_in, with_records
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 def _roots(agent: AgentProcess) -> tuple[str, list[str]]:

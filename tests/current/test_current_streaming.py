@@ -27,6 +27,8 @@ pytestmark = [
     pytest.mark.peer,
     pytest.mark.timeout(600),
     pytest.mark.asyncio_loop,
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
 ]
 
 

@@ -21,6 +21,8 @@ from tests.interop.agent_support import (
 )
 from tests.interop.quorum_support import Cluster
 
+pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
+
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 

@@ -19,7 +19,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import failing_row, measured, proven, status_shows
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 MASTER = str(uuid4())
 OURS: dict[str, object] = {}

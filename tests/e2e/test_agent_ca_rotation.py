@@ -10,7 +10,7 @@ from tests.e2e.e2e_support import command, settles
 from tests.e2e.managed_ca import GRPC_TLS_PORT, accepts, bundles, managed_spec, shown, tls_command
 from tests.e2e.role_changes import CallingMesh
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.ci]
 
 
 def _envoy_over_tls(mesh: CallingMesh, host: Host) -> Api:
@@ -36,7 +36,7 @@ def _has_connected(admin: Api, times: int) -> None:
     settles(is_connected)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_rotation_and_renewal_lose_no_call(worlds: Worlds) -> None:
     with worlds(managed_spec(2, 1, ttl="30s")) as world:
         proof.whole(world)

@@ -21,7 +21,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import proven, settles
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "docs/monitoring/prometheus-alerts.yml"
@@ -254,7 +254,6 @@ def test_a_lost_primary_is_reported(world: World, tmp_path: Path) -> None:
     settles(alert_fires)
 
 
-@pytest.mark.extended
 def test_the_alerts_about_disks_fire_only_on_the_server_that_reports_them(tmp_path: Path) -> None:
     alerts = {
         "ConsulServerAwaited": "waiting",

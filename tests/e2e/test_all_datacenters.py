@@ -12,7 +12,7 @@ from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
 from tests.e2e.e2e_support import command, settles
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 def _shows(agent: Api, path: str, view: Callable[[Any], object], expected: object) -> Any:

@@ -30,7 +30,7 @@ from tests.e2e.stolen_server import StolenServer
 from tests.e2e.typed_machines import only_gateways, some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 BOTH = "server,gateway"
 LEDGER = """python3 -c '

@@ -14,7 +14,7 @@ from tests.e2e.test_outbound_only import _add_service
 from tests.e2e.typed_machines import ALL_OPEN, some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 SSH = """python3 -S -c '
 import socket

@@ -19,7 +19,7 @@ from tests.e2e.mesh_cases import (
     one_datacenter,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ from tests.e2e.mesh_cases import (
     has_endpoints,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 NAMES = ("primary", "secondary")
 Gateways = dict[str, EnvoyAdmin]

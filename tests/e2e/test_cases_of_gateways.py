@@ -20,7 +20,7 @@ from tests.e2e.mesh_cases import (
     one_datacenter,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")

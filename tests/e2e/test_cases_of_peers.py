@@ -21,7 +21,7 @@ from tests.e2e.mesh_cases import Case, assert_served_by, becomes
 from tests.e2e.nearest_deployment import resolve
 from tests.e2e.peered_clusters import Cluster, Pair, cluster_spec, peered_clusters
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")

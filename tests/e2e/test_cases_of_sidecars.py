@@ -24,7 +24,7 @@ from tests.e2e.mesh_cases import (
     one_datacenter,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 SO_RCVBUFFORCE = 33
 GREETER = """
 import contextlib, socket, sys

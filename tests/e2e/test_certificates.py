@@ -23,7 +23,7 @@ from tests.e2e.e2e_support import (
     status_shows,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from tests.e2e.nat_sites import nat_sites
 from tests.e2e.setup_federation import Node
 from tests.e2e.test_outbound_only import _add_service
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 DIGESTS = """python3 -S -c '
 import contextlib, hashlib, socket, sys

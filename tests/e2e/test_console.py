@@ -41,7 +41,7 @@ from tests.e2e.e2e_support import status_shows
 from tests.support import peers
 from tests.support.issuer_support import Issuer
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>${3}`#?%&"
 OVERLAPS = """[...document.querySelectorAll(".graph a rect")].map((box) => box.getBoundingClientRect())
@@ -90,7 +90,7 @@ def test_the_first_picture_needs_less_than_200_kb_from_the_agent_alone(
     assert 20_000 < sum(size for _, size in loaded) < 200_000
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_every_screen_shows_the_world_and_is_accessible(console: Console) -> None:
     console.visit("federation")
     console.page.evaluate(peers.axe().read_text())
@@ -98,14 +98,14 @@ def test_every_screen_shows_the_world_and_is_accessible(console: Console) -> Non
         console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_every_screen_fits_a_phone(console: Console) -> None:
     console.resize(PHONE)
     for _ in console.tour():
         console.evaluates("document.documentElement.scrollWidth", PHONE["width"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_dark_theme_is_remembered_and_legible(console: Console) -> None:
     console.visit("services")
     console.press("Light or dark")
@@ -116,7 +116,7 @@ def test_the_dark_theme_is_remembered_and_legible(console: Console) -> None:
     console.evaluates(VIOLATIONS, [], argument=["color-contrast"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_path_and_a_loss_are_chosen_on_their_screens(console: Console) -> None:
     console.visit("path-test")
     console.shows("virginia")
@@ -148,7 +148,7 @@ def test_a_key_is_created_edited_and_deleted(console: Console, api: Api) -> None
     console.shows("No such key")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_edit_does_not_overwrite_somebody_elses(console: Console, api: Api) -> None:
     api.kv_put("contested", "first")
     console.visit("keys?key=contested")
@@ -164,7 +164,7 @@ def test_an_edit_does_not_overwrite_somebody_elses(console: Console, api: Api) -
     assert api.kv_get("contested") == "mine"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_lock_keeps_binary_values_and_large_flags(console: Console, api: Api) -> None:
     api.request("PUT", f"/v1/kv/binary?flags={2**64 - 3}", b"\xff\x00\r")
     console.visit("keys?key=binary")
@@ -184,7 +184,7 @@ def test_a_lock_keeps_binary_values_and_large_flags(console: Console, api: Api) 
     console.shows("Deleted the session by-hand")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) -> None:
     console.visit("intentions?source=crawler&destination=search")
     console.press("New intention")
@@ -203,7 +203,7 @@ def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) 
     assert "crawler" not in [row["SourceName"] for row in api.get("/v1/connect/intentions")]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_client_of_a_secondary_edits_a_config_entry_safely(
     browser: Browser, world: World, api: Api
 ) -> None:
@@ -227,7 +227,7 @@ def test_a_client_of_a_secondary_edits_a_config_entry_safely(
         console.shows("Deleted service-defaults mail")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> None:
     console.visit("policies")
     console.press("New policy")
@@ -257,7 +257,7 @@ def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> 
     console.shows("Deleted Ada")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_auth_method_is_written_and_signs_in(
     console: Console, browser: Browser, world: World, api: Api
 ) -> None:
@@ -280,7 +280,7 @@ def test_an_auth_method_is_written_and_signs_in(
     assert not api.get("/v1/acl/tokens", authmethod="staff")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("endpoint", "fields", "address"),
     [
@@ -314,7 +314,7 @@ def test_a_dialog_does_not_overwrite_a_change_made_meanwhile(
     console.shows("Saved")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_token_with_few_permissions_learns_which_it_lacks(
     browser: Browser, world: World, api: Api
 ) -> None:
@@ -339,7 +339,7 @@ def test_a_token_with_few_permissions_learns_which_it_lacks(
         assert console.page.context.storage_state() == {"cookies": [], "origins": []}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_local_token_is_offered_only_the_changes_of_its_datacenter(
     browser: Browser, world: World
 ) -> None:
@@ -386,13 +386,13 @@ def test_hostile_names_stay_text(console: Console, api: Api) -> None:
     expect(console.page.get_by_label("Value")).to_have_value("the right key")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "name",
     [
         "..",
         *(
-            pytest.param(name, marks=pytest.mark.soak)
+            pytest.param(name, marks=pytest.mark.nightly)
             for name in (".", "__proto__", "/a/../..\\?#%2e")
         ),
     ],
@@ -416,7 +416,7 @@ def test_a_name_never_leads_to_another_object(console: Console, api: Api, name: 
     assert name not in [entry["Name"] for entry in api.get("/v1/config/service-defaults")]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_config_entries_are_counted_and_open_on_a_kind_that_has_some(
     browser: Browser, world: World, api: Api
 ) -> None:
@@ -428,7 +428,7 @@ def test_config_entries_are_counted_and_open_on_a_kind_that_has_some(
         console.shows("Service defaults 0")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_tokens_are_sorted(console: Console, api: Api) -> None:
     names = ["sorted 2", "Sorted 10", "sorted a", "Sorted B", "sorted c"]
     for name in reversed(names):
@@ -437,7 +437,7 @@ def test_tokens_are_sorted(console: Console, api: Api) -> None:
     expect(console.page.locator("tbody a")).to_have_text(names)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_graph_shows_known_traffic_where_it_goes(browser: Browser, world: World) -> None:
     mesh = Mesh(world)
     (here, there, _) = world.gateways()
@@ -492,7 +492,7 @@ def test_the_graph_shows_known_traffic_where_it_goes(browser: Browser, world: Wo
     mesh.remove(kiosk)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_graph_of_300_services_stays_legible(console: Console, api: Api) -> None:
     register_callers(api, 300)
     console.visit("traffic?q=team-")
@@ -505,7 +505,7 @@ def test_the_graph_of_300_services_stays_legible(console: Console, api: Api) -> 
     api.put("/v1/catalog/deregister", {"Node": "teams"})
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None:
     for node, position_s in (("frankfurt-app1", 0.0), ("frankfurt-app2", 0.04)):
         coordinate = {"Vec": [position_s, *[0.0] * 7], "Height": 0.001, "Error": 0.1}
@@ -514,7 +514,7 @@ def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None
     expect(console.row("frankfurt-app2")).to_contain_text("42 ms")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_pod_is_shown_with_its_namespace_and_its_own_address(console: Console, api: Api) -> None:
     register_pod(api, "orders-7d9c6b5f4-x2k8q", "10.244.1.17")
     for address, text in {
@@ -560,7 +560,7 @@ def test_neither_an_unreachable_machine_nor_its_instance_is_green(
     world.api(world.servers("virginia")[0]).put(f"/v1/agent/force-leave/{host.name}")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None:
     at = "2026-01-05T10:00:00Z"
     rows = (
@@ -580,7 +580,7 @@ def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None
     expect(console.row("dc1/s1")).to_have_count(0)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
     console.visit("peers")
     console.press("Generate a token")
@@ -599,7 +599,7 @@ def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
     console.shows("No peers")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> None:
     problem = FindingRow.of(
         IMPORT_REFUSED.found(f"we refuse {quoted(HOSTILE * 4)}", remedy=ask_peer("acme"))
@@ -618,7 +618,7 @@ def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> No
     console.evaluates("document.documentElement.scrollWidth", PHONE["width"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_intention_for_a_peer_is_not_one_for_our_service(console: Console, api: Api) -> None:
     sources = [{"Name": "storefront", "Peer": "acme", "Action": "allow"}]
     api.put("/v1/config", {"Kind": "service-intentions", "Name": "archive", "Sources": sources})
@@ -630,7 +630,7 @@ def test_an_intention_for_a_peer_is_not_one_for_our_service(console: Console, ap
     console.submit("Delete")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_spoke_has_arrows_only_to_its_relay(console: Console, api: Api) -> None:
     path = "/v1/operator/federation/relays"
     arrows = console.page.locator(".map .route.good")
@@ -644,7 +644,7 @@ def test_a_spoke_has_arrows_only_to_its_relay(console: Console, api: Api) -> Non
     expect(arrows).to_have_count(6)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_rotation_of_the_root_is_followed(console: Console, api: Api) -> None:
     console.visit("certificates")
     console.shows("Intermediate of virginia")
@@ -656,7 +656,7 @@ def test_a_rotation_of_the_root_is_followed(console: Console, api: Api) -> None:
     console.shows("Retired")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_10000_services_are_scrolled_and_searched_with_few_elements(
     console: Console, api: Api
 ) -> None:
@@ -672,7 +672,7 @@ def test_10000_services_are_scrolled_and_searched_with_few_elements(
     expect(console.page.locator("tbody a")).to_have_text(["bulk-04711"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console: Console, world: World
 ) -> None:
@@ -694,7 +694,7 @@ def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console.shows("singapore-app1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
     browser: Browser, world: World, api: Api
 ) -> None:
@@ -732,7 +732,7 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
     status_shows(world, world.servers()[0], 1, lost)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_page_outlives_its_agent(console: Console, world: World) -> None:
     console.visit("roles")
     console.shows("on-call")

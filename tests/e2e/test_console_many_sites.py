@@ -9,7 +9,7 @@ from tests.e2e.console_browser import PHONE, chromium, tab
 from tests.e2e.console_many_sites import URL, responses_about, serve, three_in_trouble, troubled
 from tests.support import peers
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(400)]
 
 VIOLATIONS = "axe.run({runOnly: ['wcag2a', 'wcag2aa']}).then(r => r.violations.map(v => v.id))"
 

@@ -22,7 +22,7 @@ from tests.interop.documented_world import DocumentedWorld
 from tests.support import peers
 from tests.support.blocking import run_blocking
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 MENU = [
     "Overview",
@@ -138,7 +138,7 @@ def test_each_name_gets_the_buttons_that_its_rule_allows(
         offers(console, "config-entries?kind=service-defaults", set())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_viewer_can_read_every_screen_of_its_menu_and_is_offered_no_change(
     browser: Browser, world: DocumentedWorld
 ) -> None:
@@ -151,7 +151,7 @@ def test_a_viewer_can_read_every_screen_of_its_menu_and_is_offered_no_change(
             expect(console.page.get_by_role("main")).not_to_contain_text("Use another token")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_every_change_is_offered_to_a_manager_and_none_to_a_reader_of_everything(
     browser: Browser, world: DocumentedWorld
 ) -> None:
@@ -163,7 +163,7 @@ def test_every_change_is_offered_to_a_manager_and_none_to_a_reader_of_everything
             offers(console, address, set())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_eight_entries_lead_to_all_screens_on_a_phone(
     browser: Browser, world: DocumentedWorld
 ) -> None:
@@ -176,7 +176,7 @@ def test_eight_entries_lead_to_all_screens_on_a_phone(
         assert len(set(reachable_screens(console))) == 20
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_without_acls_all_is_offered_except_their_screens(browser: Browser, agents: Agents) -> None:
     agent = agents.make(OURS, "open", server=True, bootstrap=True, ui=True).start()
     until(lambda: call_json(agent, "GET", "/v1/status/leader"))
@@ -185,7 +185,7 @@ def test_without_acls_all_is_offered_except_their_screens(browser: Browser, agen
         expect(menu(console)).to_have_text(MENU[:-1])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_new_site_is_invited_only_with_its_trust(
     browser: Browser, world: DocumentedWorld
 ) -> None:
@@ -209,7 +209,7 @@ def test_a_new_site_is_invited_only_with_its_trust(
     world.admin("PUT catalog/deregister", {"Node": "gw"})
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: DocumentedWorld) -> None:
     with signed_in(browser, world) as console:
         console.visit("machines")
@@ -237,7 +237,7 @@ def test_a_machine_is_invited_found_and_revoked(browser: Browser, world: Documen
         expect(console.row("web7")).to_contain_text("Revoked")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_refusals_of_the_command_hold_in_the_console(
     browser: Browser, world: DocumentedWorld
 ) -> None:

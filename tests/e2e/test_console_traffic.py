@@ -23,7 +23,7 @@ from tests.e2e.console_traffic import shows_call
 from tests.e2e.console_world import token_with
 from tests.support import peers
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 VIEWER = """operator = "read"
     node_prefix "" { policy = "read" }
@@ -138,7 +138,7 @@ def test_a_gap_shows_one_step_to_copy_and_folds_the_rest(console: Console) -> No
     expect(commands.filter(has_text="reboot")).to_have_count(0)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_raw_error_is_folded_and_the_topology_stays(console: Console) -> None:
     console.page.route(TRAFFIC, lambda route: route.fulfill(status=400, body="Bad request: no way"))
     console.visit("traffic")
@@ -150,7 +150,7 @@ def test_a_raw_error_is_folded_and_the_topology_stays(console: Console) -> None:
     expect(error).to_be_visible()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_connections_to_a_peer_get_a_lane_and_totals_of_their_own(console: Console) -> None:
     source = {"Source": "web", "SourceDatacenter": "dc1", "Protocol": "tcp"}
     destination = {"Destination": "db", "DestinationDatacenter": "", "DestinationPeer": "acme"}
@@ -165,7 +165,7 @@ def test_connections_to_a_peer_get_a_lane_and_totals_of_their_own(console: Conso
     console.evaluates(COLOURED, [])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_tab_that_is_hidden_or_elsewhere_asks_for_no_traffic(console: Console) -> None:
     page = console.page
     page.add_init_script(
@@ -183,7 +183,7 @@ def test_a_tab_that_is_hidden_or_elsewhere_asks_for_no_traffic(console: Console)
         page.evaluate(SET_HIDDEN, False)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_map_has_the_peers_of_all_datacenters(console: Console, mesh: Mesh) -> None:
     for datacenter, names in {"dc1": ("acme", "bank", "cargo"), "dc2": ("depot", "east")}.items():
         api = mesh.world.api(mesh.world.servers(datacenter)[0], WAIT_TIMEOUT_S)
@@ -198,7 +198,7 @@ def test_the_map_has_the_peers_of_all_datacenters(console: Console, mesh: Mesh) 
     expect(console.page.get_by_role("heading", name="depot")).to_be_visible()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_caller_without_a_port_and_an_external_service_are_healthy(
     console: Console, mesh: Mesh
 ) -> None:
@@ -225,7 +225,7 @@ def test_a_caller_without_a_port_and_an_external_service_are_healthy(
     mesh.remove(db)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_failure_and_a_loss_are_coloured_but_a_drain_is_not(console: Console, mesh: Mesh) -> None:
     remote, web = mesh.all_instances[:2]
     local = mesh.service(web.host, "api", instance="api-here")

@@ -17,7 +17,7 @@ from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["image", "packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from tests.e2e.typed_machines import Machine, some_machines, until_seen
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.nightly]
 
 STEPS = steps_of("tutorials/install.md")
 STATES = "systemctl is-active proconsul proconsul-gateway | xargs"

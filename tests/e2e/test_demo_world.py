@@ -11,7 +11,7 @@ from proconsul.dev.spec import WorldError, world_spec
 from proconsul.dev.world import World
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 def test_the_counters_notice_a_direct_attempt() -> None:

@@ -31,7 +31,7 @@ from tests.e2e.e2e_support import (
     status_row,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 PRUNE_S = 2.0
 LEFT = 3

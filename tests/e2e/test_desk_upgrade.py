@@ -12,7 +12,7 @@ from tests.e2e.typed_machines import some_machines
 from tests.support import peers
 from tests.support.previous_build import OUTDATED, extract_previous
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 BOTH = "server,gateway"
 MACHINES = (("dc1", "s1", BOTH), ("dc1", "s2", "server"), ("dc2", "t1", BOTH), ("shop", "u1", BOTH))

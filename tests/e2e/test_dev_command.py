@@ -18,7 +18,7 @@ from tests.e2e.e2e_support import agents_in, settles
 from tests.support import peers
 from tests.support.planted_faults import demo_with_a_direct_dial
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
 
 

@@ -13,7 +13,7 @@ from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import SPEC, Site
 from tests.e2e.fault_table import COMMON, Fault, all_works, prove, shift_clock
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, WanLink, Worlds, world_spec
 from tests.e2e.e2e_support import QUIET_MACHINE, counter
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 ROUND_TRIP_S = 0.16
 

@@ -10,7 +10,7 @@ from tests.e2e.bare_machines import SLOW_S
 from tests.e2e.typed_machines import some_machines, until_seen
 from tests.support import peers
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 START = """cat > mesh.hcl <<END
 services { name = "api", port = 8080, connect { sidecar_service {} } }

@@ -14,7 +14,7 @@ from tests.e2e.typed_machines import Machine, only_gateways, some_machines, unti
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1500)]
 
 STEPS = steps_of("how-to/deploying.md")
 APPLICATION = """cat > /etc/systemd/system/{unit}.service <<END

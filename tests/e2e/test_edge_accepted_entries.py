@@ -18,7 +18,7 @@ from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, EdgeSite, listener, runni
 from tests.interop.agent_support import until
 from tests.support.edge_samples import HEADERS, HTTP_ROUTE, inline_certificate, mutations
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(300)]
 
 LATER_FILTERS = {
     "RetryFilter": {"NumRetries": 2, "RetryOn": ["5xx"], "RetryOnStatusCodes": [503]},

@@ -22,7 +22,7 @@ from tests.e2e.mesh_cases import CENTRAL, eventually
 from tests.support.extension_entries import authz
 from tests.support.pebble import Pebble
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 LIFETIME_S = 90
 TOKEN = "Ab0-_" * 8
@@ -152,7 +152,7 @@ def edges(worlds: Worlds, tmp_path: Path) -> Iterator[list[EdgeSite]]:
         yield sites
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_no_call_fails_during_renewals_or_while_the_ca_is_down(
     edges: list[EdgeSite], tmp_path: Path
 ) -> None:

@@ -14,7 +14,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, EdgeSite, listener
 from tests.e2e.mesh_cases import CENTRAL, assert_served_by
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 def test_resolvers_and_failover_lead_to_another_datacenter(worlds: Worlds, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
 from tests.support.edge_routes import bearer, provider, rule, token_of, with_method
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 UPGRADE = "Connection: upgrade\r\nUpgrade: "
 
 

@@ -17,7 +17,7 @@ from tests.e2e.e2e_support import command
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
 from tests.support.edge_entries import NEEDS_JWT, rule
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 READER = "5ec2e700-0000-4000-8000-000000000059"
 SHOP = f"https://shop.test:{HTTPS_PORT}"
 LISTENERS = listener("http", HTTP_PORT), listener("https", HTTPS_PORT, {"Name": "shop"})

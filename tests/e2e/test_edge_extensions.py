@@ -13,7 +13,7 @@ from tests.interop.extension_support import Callees
 from tests.interop.test_envoy_sidecars import status_on, wait
 from tests.support.extension_entries import authz, lua
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 def test_a_gateway_runs_a_script_and_asks_authorizers(worlds: Worlds, tmp_path: Path) -> None:

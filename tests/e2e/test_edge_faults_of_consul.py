@@ -18,7 +18,7 @@ from tests.e2e.grpc_ping import SERVICE
 from tests.e2e.mesh_cases import GRPC_PING
 from tests.support.edge_routes import rule
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 DOOMED_PORT = HTTPS_PORT + 1
 
 
@@ -93,7 +93,7 @@ def test_the_router_of_a_backend_applies(edge: EdgeSite) -> None:
     assert reached(edge, "/routed") == reached(edge, "/strip/routed") == ("b", "/routed")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_grpc_backend_is_reached_over_tls(edge: EdgeSite) -> None:
     port = free_port("127.0.0.1")
     edge.mesh.world.run(edge.host, "pinged", [*GRPC_PING, "serve", str(port)])

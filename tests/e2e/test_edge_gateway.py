@@ -10,7 +10,7 @@ import pytest
 from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, HTTPS_PORT, EdgeSite, listener, running_edge
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 CLIENT = "127.0.0.7"
 BALANCER = "127.0.9.1"
 FORGED = {
@@ -96,7 +96,7 @@ def test_requests_arrive_as_they_were_sent(edge: EdgeSite) -> None:
         assert edge.request("http://a.test/", {"Host": host}).status == 200
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_an_ingress_gateway_has_trusted_proxies_too(edge: EdgeSite) -> None:
     mesh = edge.mesh
     port = mesh.port()

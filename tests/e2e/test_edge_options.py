@@ -26,7 +26,7 @@ from tests.interop.test_envoy_sidecars import wait
 from tests.support.edge_routes import bearer, provider, rule, token_of, unless
 from tests.support.extension_entries import authz
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 ON = {"ExtAuthz": {"Enabled": True}}
 OFF = {"ExtAuthz": {"Enabled": False}}

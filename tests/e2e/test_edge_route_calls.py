@@ -15,7 +15,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import GATEWAY, HTTP_PORT, EdgeSite, listener, running_edge
 from tests.support.edge_routes import bearer, provider, rule, token_of
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 BALANCER = "127.0.9.1"
 
 

@@ -26,7 +26,7 @@ from tests.e2e.web_servers import HANDLERS, SERVERS, STAFF_HOST, web_server
 from tests.support.edge_routes import bearer, provider, rule, token_of, with_method, with_value
 from tests.support.spellings import host_spellings_of, query_spellings_of, spellings_of
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 PERMISSIONS = [
     {"Action": "deny", "HTTP": {"Header": [{"Name": "Host", "Exact": STAFF_HOST}]}},
@@ -186,7 +186,7 @@ def assert_no_bypass(sites: ProtectedSites, server: str, count: int) -> None:
         assert [line for line in accepted if handlers_of(partly_published, line, server)] == []
 
 
-@pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("server", SERVERS)
 def test_no_spelling_of_a_path_reaches_a_protected_handler(
     sites: ProtectedSites, server: str, count: int
@@ -251,7 +251,7 @@ def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedSites, serv
     assert send(public, "GET /admin/a%2Fb", headers=bearer("p")).target == "/admin/a%2Fb"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("slashes", ["KEEP_UNCHANGED", "UNESCAPE_AND_FORWARD"])
 def test_a_sidecar_that_normalises_opens_nothing(sites: ProtectedSites, slashes: str) -> None:
     """The first setting is how the sidecars of release 0.2.0 rewrite paths."""
@@ -268,7 +268,7 @@ def test_a_sidecar_that_normalises_opens_nothing(sites: ProtectedSites, slashes:
 
 
 @pytest.mark.parametrize(
-    "hides_certificate", [False, pytest.param(True, marks=pytest.mark.extended)]
+    "hides_certificate", [False, pytest.param(True, marks=pytest.mark.nightly)]
 )
 def test_only_verified_claims_reach_an_application(
     sites: ProtectedSites, hides_certificate: bool

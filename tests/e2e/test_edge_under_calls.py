@@ -23,7 +23,7 @@ from tests.e2e.calls.edge_changes import EDGE_BASELINE, EDGE_CHANGES, PORTS
 from tests.e2e.edge_site import EdgeSite, running_edge
 from tests.e2e.mesh_cases import becomes, has_endpoints
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 PROTOCOLS = {"db": "tcp", "api": "http", "canary": "http", "rpc": "grpc"}
 REQUEST = wire.message(1, 0, "fast")
 

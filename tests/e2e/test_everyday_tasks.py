@@ -24,7 +24,7 @@ from tests.support.certs import TestAuthority
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 SHARED = "/mnt/machines"
 CURL = "curl -sS -m 10"

@@ -23,7 +23,7 @@ from tests.support.everything.profile import MACHINES, Profile
 pytestmark = [
     pytest.mark.netns,
     pytest.mark.peer,
-    pytest.mark.extended,
+    pytest.mark.nightly,
     pytest.mark.alone,
     pytest.mark.timeout(1200),
 ]

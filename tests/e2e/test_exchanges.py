@@ -1,4 +1,4 @@
-"""A sample of `soak_exchanges.py`, with a control of the comparison."""
+"""A sample of `test_exchanges_in_full.py`, with a control of the comparison."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.e2e.exchanges.comparison import SERVICES, compare, prepare
 from tests.e2e.exchanges.topology import EDGE, Topology, running_topology
 from tests.e2e.mesh_cases import becomes
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600), pytest.mark.ci]
 
 PATHS = ("gateways", EDGE)
 NAMES = ("http", "grpc", "tcp", "http-filtered")

@@ -16,7 +16,7 @@ from tests.e2e.exchanges.ends import Ends, summary_of
 from tests.e2e.exchanges.topology import EDGE, Topology, running_topology
 from tests.e2e.mesh_cases import becomes
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

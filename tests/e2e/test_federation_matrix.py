@@ -23,7 +23,7 @@ from proconsul.testing.worlds import (
 )
 from tests.e2e.e2e_support import command, settles
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 API = "/v1/internal/federation"
 

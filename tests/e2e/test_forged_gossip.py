@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.setup_federation import CALL, GET, setup_federation
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
 
 ATTACK = """
 import asyncio, json, re, sys

@@ -17,7 +17,7 @@ from tests.e2e.deployment_checks import CHECKS, acls_are_ready
 from tests.e2e.deployments import CONFIG, OURS, THEIRS
 from tests.e2e.e2e_support import counter, measured, status_shows
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

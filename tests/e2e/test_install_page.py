@@ -17,7 +17,7 @@ from tests.support import peers
 __all__ = ["packages"]
 
 # Not marked `netns`: without the package registry it may be skipped in CI, too
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800), pytest.mark.nightly]
 
 
 def test_three_datacenters_need_one_command_for_each_machine(
@@ -88,7 +88,6 @@ def _check_secrets(guide: Guide) -> None:
         )
 
 
-@pytest.mark.soak
 def test_three_servers_are_installed_upgraded_and_taken_back(
     tmp_path: Path, packages: Path
 ) -> None:

@@ -14,7 +14,7 @@ from proconsul.testing.worlds import ApiError, World, Worlds
 from tests.e2e.e2e_support import command, gateways_pass, settles
 from tests.e2e.managed_ca import managed_spec, tls_command
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.nightly]
 
 _JOIN = """
 import asyncio, sys

@@ -14,7 +14,7 @@ from tests.e2e.typed_machines import Machine, some_machines, until_seen
 from tests.support import peers
 from tests.support.audit_support import find_events
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.ci]
 
 SETTINGS = {
     "audit": {"enabled": True, "sink": {"file": {"path": "audit.json"}}},

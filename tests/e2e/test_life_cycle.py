@@ -24,7 +24,7 @@ from tests.e2e.typed_machines import Machine, only_gateways, some_machines, unti
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.ci]
 
 _BLOCKS = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"))
 FOUND, JOIN, ADD_API, ADD_WEB, CALL = (
@@ -257,7 +257,7 @@ def _check_no_token_goes_to_an_impostor(machine: Machine) -> None:
     assert "X-Consul-Token" not in stolen
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_boot_script_replaces_the_only_machine_of_a_site(machines: list[Machine]) -> None:
     first, second, third, _ = machines
     invite = "proconsul federation invite -replace m2 dc2"
@@ -269,7 +269,7 @@ def test_a_boot_script_replaces_the_only_machine_of_a_site(machines: list[Machin
     _until_works(first, third)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_call_also_outlasts_power_cuts_and_the_loss_of_the_only_server(
     machines: list[Machine],
 ) -> None:

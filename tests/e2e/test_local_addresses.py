@@ -9,6 +9,8 @@ import pytest
 
 from tests.support import peers
 
+pytestmark = pytest.mark.ci
+
 _NETWORK = """
 ip link set lo up; ip link add lan type veth peer name far; ip link set lan up; ip link set far up
 ip addr add 10.1.0.1/24 dev lan; ip addr add 10.1.0.2/24 dev lan

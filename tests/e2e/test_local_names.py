@@ -11,7 +11,7 @@ from tests.e2e.setup_federation import Node
 from tests.e2e.typed_machines import only_gateways, some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 APPLICATION = """cat > application.py <<'END'
 import sys

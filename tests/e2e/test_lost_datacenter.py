@@ -10,10 +10,10 @@ import pytest
 
 from tests.e2e.setup_federation import CALL, GET, setup_federation
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_primary_that_lost_its_disk_returns_to_its_client_and_its_secondary(
     tmp_path: Path,
 ) -> None:
@@ -33,7 +33,7 @@ def test_a_primary_that_lost_its_disk_returns_to_its_client_and_its_secondary(
         s1.run("grep -qF $NEW own/data/serf/local.keyring")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_a_rebuild_from_before_two_rotations_of_the_mesh_costs_no_call(tmp_path: Path) -> None:
     """Cross-signing would hide the loss of a single root."""

@@ -31,7 +31,7 @@ from tests.e2e.pairwise_deployment import Call, Deployment
 from tests.e2e.pairwise_world import PATH, Federation
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(300 + 2 * SECONDS), pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(300 + 2 * SECONDS), pytest.mark.nightly]
 
 TIMEOUT_S = 60.0
 REPEATS = 4

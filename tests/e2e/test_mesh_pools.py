@@ -17,7 +17,7 @@ from proconsul.mesh.envoy.pools import POOL_HINT, SPREAD_REQUESTS
 from proconsul.testing.worlds import Worlds, world_spec
 from tests.e2e.mesh_cases import becomes
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(360)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(360)]
 
 
 class Sites:

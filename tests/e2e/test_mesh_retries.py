@@ -20,7 +20,7 @@ from proconsul.mesh.envoy.names import UNREACHED_HEADER
 from proconsul.testing.worlds import Worlds, world_spec
 from tests.e2e.mesh_cases import becomes
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(360)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(360)]
 POOLED = "cluster.local_app.upstream_cx_active"
 TO_DC2 = {"Failover": {"*": {"Datacenters": ["dc2"]}}}
 

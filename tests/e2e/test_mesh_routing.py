@@ -16,7 +16,7 @@ from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import Case, becomes, eventually, one_datacenter
 from tests.e2e.routing_site import HOST, MODERN, OLD, OWN, PLAIN, Site
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,7 @@ from tests.e2e import grpc_ping
 from tests.e2e.e2e_support import command
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600), pytest.mark.ci]
 
 TRAFFIC = "/v1/internal/mesh/traffic"
 _GRPC_CALLS = """
@@ -169,7 +169,7 @@ def steady_load(client: Api, threads: int = 4) -> Iterator[list[tuple[float, int
             sender.join()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_mesh_top_is_within_a_tenth_of_a_steady_load(shop: Shop) -> None:
     with steady_load(shop.web.upstreams["api"]) as responses:
         reads = reads_of(shop.web)
@@ -193,7 +193,7 @@ def test_mesh_top_is_within_a_tenth_of_a_steady_load(shop: Shop) -> None:
     assert shop.run("mesh", "why", "-datacenter=dc1", "web", "api")[0] == 0
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_grpc_ingress_queries_and_retries_are_counted_after_a_restart(shop: Shop) -> None:
     mesh = shop.mesh
     host = shop.web.host
@@ -243,7 +243,7 @@ def test_grpc_ingress_queries_and_retries_are_counted_after_a_restart(shop: Shop
     )
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_calls_that_are_abandoned_because_the_application_hangs_are_errors(shop: Shop) -> None:
     address = ("127.0.0.1", shop.web.upstream_ports["api"])
     impatient = Api(
@@ -256,7 +256,7 @@ def test_calls_that_are_abandoned_because_the_application_hangs_are_errors(shop:
         shop.api.application.signal(signal.SIGCONT)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_printed_configuration_lets_prometheus_find_all_proxies(shop: Shop) -> None:
     world = shop.mesh.world
     (world.directory / "token").write_text(shop.token + "\n")

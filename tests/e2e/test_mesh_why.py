@@ -11,7 +11,7 @@ from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
 from tests.e2e.e2e_support import command
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 def _says(agent: Api, verdict: str, cause: str = "") -> None:

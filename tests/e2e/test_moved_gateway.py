@@ -8,7 +8,7 @@ from proconsul.dev import proof
 from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import HEALED_S, settles
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 def test_the_secondary_learns_the_address_from_the_primarys_call(worlds: Worlds) -> None:

@@ -11,7 +11,7 @@ from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360), pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360), pytest.mark.nightly]
 
 
 def test_one_name_leads_to_the_nearest_healthy_datacenter(worlds: Worlds) -> None:

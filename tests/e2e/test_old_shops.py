@@ -24,7 +24,7 @@ from tests.support.previous_build import (
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 SHOPS = ("shop1", "shop2")
 OLDEST = OLDEST_REACHABLE_VERSION

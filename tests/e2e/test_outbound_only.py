@@ -13,7 +13,7 @@ from tests.e2e.e2e_support import QUIET_MACHINE
 from tests.e2e.nat_sites import TILL, NatSite, nat_sites
 from tests.e2e.setup_federation import Node
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.ci]
 
 REPAIR_S = 15.0
 PORTS = {"shop1": 5001, "shop2": 5002}
@@ -55,7 +55,7 @@ def test_a_branch_without_an_inbound_port_joins_and_is_called(tmp_path: Path) ->
         hub.run(f"! timeout 1 bash -c ': < /dev/tcp/{shop.router.address}/8443'")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_first_boot_script_adds_a_service_as_soon_as_a_slow_hub_responds(tmp_path: Path) -> None:
     add = "proconsul services add -dir own till -port 8080"
     with nat_sites(tmp_path, "shop1") as (hub, (shop,)):
@@ -67,7 +67,7 @@ def test_a_first_boot_script_adds_a_service_as_soon_as_a_slow_hub_responds(tmp_p
         assert "Registered till" in shop.run(add)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_calls_return_after_each_fault_and_end_with_the_removal(tmp_path: Path) -> None:
     with nat_sites(tmp_path, *PORTS) as (hub, (shop, laptop)):
         shop.join(hub, "-branch -outbound-only -service till")
@@ -117,7 +117,7 @@ def test_calls_return_after_each_fault_and_end_with_the_removal(tmp_path: Path) 
         hub.until(_call(laptop))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_full_members_with_the_same_private_address_are_told_apart(tmp_path: Path) -> None:
     with nat_sites(tmp_path, "dc2", "dc3") as (hub, sites):
         for site in sites:

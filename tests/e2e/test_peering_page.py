@@ -12,7 +12,7 @@ from tests.support import peers
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600), pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(600), pytest.mark.nightly]
 
 SERVE = "(python3 -m http.server -b 127.0.0.1 -d www 8080 > api.log 2>&1 & echo $! > api.pid)"
 API = f"""mkdir www && echo "hello from bank" > www/index.html

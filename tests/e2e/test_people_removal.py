@@ -13,7 +13,7 @@ from tests.e2e.test_dial_from_a_client import ECHO, _add, _join
 from tests.e2e.typed_machines import only_gateways, some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 REMOVAL_S = 30
 SAVED_CALL = """python3 -S -c '

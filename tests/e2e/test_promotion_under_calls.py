@@ -1,4 +1,4 @@
-"""A planned promotion loses no call. `soak_promotion_under_calls` has three servers, and kills leaders."""
+"""A planned promotion loses no call. `test_promotion_under_calls_in_full` also kills leaders."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.e2e.e2e_support import command, settles
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.role_changes import CallingMesh, promote
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.ci]
 
 
 def test_no_call_is_lost_until_all_sidecars_use_the_new_primarys_root(worlds: Worlds) -> None:
@@ -32,7 +32,7 @@ def test_no_call_is_lost_until_all_sidecars_use_the_new_primarys_root(worlds: Wo
             mesh.leaves_follow("dc2", "dc1", "dc2")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_snapshots_from_before_a_promotion_cost_no_call(worlds: Worlds, tmp_path: Path) -> None:
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:

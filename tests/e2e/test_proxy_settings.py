@@ -22,7 +22,7 @@ from proconsul.dev.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, Worlds, WorldSpec
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 XFCC = "x-forwarded-client-cert"
 EJECTION = {

@@ -13,7 +13,7 @@ from tests.e2e.setup_federation import Node
 from tests.e2e.test_outbound_only import _add_service
 from tests.support.certs import TestAuthority
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 CHAIN = "curl -fsS -H X-Consul-Token:$CONSUL_HTTP_TOKEN localhost:8500/v1/discovery-chain/web"
 

@@ -11,7 +11,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e.edge_site import HTTP_PORT, HTTPS_PORT, listener, running_edge
 from tests.support.edge_routes import bearer, provider
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 def test_neither_a_narrower_path_nor_a_redirect_opens_a_page(

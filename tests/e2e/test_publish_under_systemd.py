@@ -20,7 +20,7 @@ from tests.support.pebble import Pebble
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1500)]
 
 STEPS = steps_of("how-to/publish.md")
 SITE = "https://shop.example.com"

@@ -16,7 +16,7 @@ from tests.e2e.typed_machines import some_machines
 from tests.support import peers
 from tests.support.certs import TestAuthority
 
-pytestmark = [pytest.mark.extended, pytest.mark.netns, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.nightly, pytest.mark.netns, pytest.mark.timeout(900)]
 
 RECOVER = "proconsul operator raft recover -data-dir own/data"
 

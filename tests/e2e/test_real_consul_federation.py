@@ -21,7 +21,7 @@ from tests.e2e import real_consul as real
 from tests.e2e.e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles
 from tests.e2e.real_consul import OURS, THEIRS
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 PROBED_S = 180.0
 """Members probe each other every 5 s, but up to eight times as seldom after probes that failed."""

@@ -22,7 +22,7 @@ from tests.e2e.e2e_support import (
     proven,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

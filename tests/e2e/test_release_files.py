@@ -8,7 +8,7 @@ from tests.e2e.bare_machines import IN_ROOT, ROOT, run
 from tests.e2e.containers import compose_services
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_actionlint_accepts_the_workflows() -> None:

@@ -18,7 +18,7 @@ from proconsul.testing.worlds import AclSpec, ApiError, World, Worlds, world_spe
 from tests.e2e.e2e_support import command, settles
 from tests.e2e.role_changes import CallingMesh
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 
 def run(world: World, *arguments: str, status: int = 0) -> str:

@@ -17,7 +17,7 @@ from tests.e2e.e2e_support import command, settles
 from tests.e2e.managed_ca import accepts, bundles, managed_spec
 from tests.e2e.role_changes import CallingMesh
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300), pytest.mark.ci]
 
 
 def _signer(world: World, server: Host) -> Signer:

@@ -29,7 +29,7 @@ from tests.support import peers
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 PAGE = "tutorials/shops.md"
 STEPS = steps_of(PAGE)

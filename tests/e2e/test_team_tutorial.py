@@ -28,7 +28,7 @@ from tests.support import peers
 from tests.support.certs import TestAuthority
 from tests.support.vault_support import NAME, Vault
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 PAGE = "tutorials/team.md"
 STEPS = steps_of(PAGE)

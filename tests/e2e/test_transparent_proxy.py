@@ -1,4 +1,4 @@
-"""An unmodified program calls a service by name. `soak_transparent_proxy.py` tries each setting."""
+"""An unmodified program calls a service by name. `test_transparent_proxy_in_full.py` tries each setting."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from proconsul.testing.worlds import DatacenterSpec, Worlds
 from tests.e2e.mesh_cases import becomes
 from tests.e2e.transparent_deployment import REFUSED, Deployment, spec
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360), pytest.mark.ci]
 
 
 def test_curl_calls_a_service_by_name_and_fails_over_to_another_datacenter(worlds: Worlds) -> None:

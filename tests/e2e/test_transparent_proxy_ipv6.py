@@ -15,7 +15,7 @@ import pytest
 from proconsul.cli.main import main
 from tests.support import peers
 
-pytestmark = pytest.mark.netns
+pytestmark = [pytest.mark.netns, pytest.mark.ci]
 GUIDE = Path(__file__).parents[2] / "docs/how-to/transparent-proxy.md"
 PROXY_USER = 7
 SERVER = """

@@ -9,7 +9,7 @@ from tests.e2e.exchanges.cases import SHORT, covering_array
 from tests.e2e.exchanges.comparison import SERVICES, compare, prepare
 from tests.e2e.exchanges.topology import TUNNEL, running_topology
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 PATHS = (TUNNEL, "relay")
 

@@ -25,7 +25,7 @@ from tests.e2e.test_publish_from_a_branch import _add_edge
 from tests.support.certs import TestAuthority
 from tests.support.simulation.envoy import MARK
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 HOST = "shop.example.com"
 CALL = "curl -fsS -m 20 localhost:5000"

@@ -13,7 +13,7 @@ from tests.e2e.setup_federation import Node
 from tests.e2e.test_outbound_only import WRITE, _add_service
 from tests.support.previous_build import extract_previous
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
 PORTS = {"before": 5001, "after": 5002, "away": 5003}
 ECHO = """python3 -S -c '

@@ -16,7 +16,7 @@ from tests.e2e.deployment_checks import CHECKS, acls_are_ready
 from tests.e2e.deployments import OURS, THEIRS, deployment
 from tests.e2e.e2e_support import measured
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 KINDS = {"real primary": (THEIRS, OURS, OURS), "our primary": (OURS, THEIRS, OURS)}
 

@@ -17,7 +17,7 @@ from tests.e2e.setup_federation import GET, Node
 from tests.e2e.typed_machines import some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.ci]
 
 HUB_NAME = "hub.example.com"
 CALL = "proconsul connect dial -service admin till.shop1 < /dev/null | grep shop1"
@@ -50,8 +50,8 @@ def _cut_power(shop: NatSite) -> None:
     ("mistake", "error"),
     [
         ("ports {", "failed to parse"),
-        pytest.param('client_addr = "192.0.2.9"', "not an address", marks=pytest.mark.extended),
-        pytest.param("ports { dns = 8080 }", "cannot listen", marks=pytest.mark.extended),
+        pytest.param('client_addr = "192.0.2.9"', "not an address", marks=pytest.mark.nightly),
+        pytest.param("ports { dns = 8080 }", "cannot listen", marks=pytest.mark.nightly),
     ],
     ids=["syntax", "address", "port"],
 )
@@ -75,7 +75,7 @@ def test_a_shop_returns_after_a_mistake_in_its_file_and_a_power_cut(
         assert re.search(f"local.hcl.*not in force.*{error}", " ".join(report.split()))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_shop_follows_the_name_of_a_hub_that_returns_at_a_new_address(tmp_path: Path) -> None:
     with nat_sites(tmp_path, "shop1", hub_name=HUB_NAME) as (hub, (shop,)):
         _open_shop(hub, shop)
@@ -94,7 +94,7 @@ def test_a_shop_follows_the_name_of_a_hub_that_returns_at_a_new_address(tmp_path
             hub.until("proconsul federation status")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_image_of_a_client_starts_once_the_original_has_left(tmp_path: Path) -> None:
     peers.namespaces()
     with some_machines(tmp_path, range(1, 4)) as (first, second, third):

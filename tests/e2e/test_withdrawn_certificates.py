@@ -10,7 +10,7 @@ import pytest
 
 from tests.e2e.setup_federation import CALL, Node, setup_federation
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 ENDED_S = 5
 HELLO = "hello from dc2"

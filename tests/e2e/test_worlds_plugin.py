@@ -10,6 +10,8 @@ from proconsul.testing import worlds
 from tests.support import peers
 from tests.support.plugin_users import PAGE, example, run_as_user
 
+pytestmark = pytest.mark.ci
+
 
 def test_the_plugins_public_names_and_parameters_stay() -> None:
     """Programs of others use these. Names may be added, none may go or change its meaning."""

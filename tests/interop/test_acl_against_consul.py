@@ -17,7 +17,7 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, cli, plain
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 Pair = tuple[AgentProcess, AgentProcess]
 MANAGEMENT = "00000000-0000-0000-0000-000000000001"

@@ -12,7 +12,7 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 Pair = tuple[AgentProcess, AgentProcess]
 WEB = 'service "web" { policy = "write" } node "c1" { policy = "read" }'

@@ -33,7 +33,7 @@ from tests.interop.acl_support import as_in_1_8
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from tests.support.trees import as_of_1_8, differences
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 class Server:

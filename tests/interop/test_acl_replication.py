@@ -14,7 +14,7 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 Pair = tuple[AgentProcess, AgentProcess]
 ZERO_TIME = "0001-01-01T00:00:00Z"

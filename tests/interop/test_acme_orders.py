@@ -13,7 +13,7 @@ from proconsul.mesh.edge.acme.schedule import OrderError
 from proconsul.pki.agent_ca import new_key
 from tests.support.pebble import Pebble
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

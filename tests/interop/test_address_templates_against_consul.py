@@ -12,7 +12,7 @@ import pytest
 from proconsul.config.sockaddr_functions import expand
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 TEMPLATES = [
     "{{ GetPrivateIP }}", "{{ GetPrivateIPs }}", "{{ GetPublicIP }}",

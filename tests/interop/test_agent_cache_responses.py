@@ -11,7 +11,7 @@ import pytest
 
 from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 HEADERS = ("X-Cache", "Age", "X-Consul-Effective-Consistency")
 Response = tuple[int, dict[str, str | None], bytes]
 

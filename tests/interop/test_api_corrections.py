@@ -12,6 +12,8 @@ import pytest
 from tests.interop.acl_support import MASTER, call, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
+pytestmark = pytest.mark.ci
+
 NOTHING = "99999999-2222-3333-4444-555555555555"
 
 

@@ -25,6 +25,8 @@ from tests.support.audit_support import find_events, read_events
 from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer
 
+pytestmark = pytest.mark.ci
+
 ROOT, OTHER, UNKNOWN = (f"5ec2e700-0000-4000-8000-00000000000{n}" for n in range(3))
 VALUE = "canary" * 4
 KEY = base64.b64encode(VALUE.encode()).decode()

@@ -26,7 +26,7 @@ from tests.support.blocking import run_blocking
 from tests.support.certs import TestAuthority
 from tests.support.issuer_support import Issuer, public_pem
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 ROOT = [{"Name": "global-management"}]
 QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\3web\7service\6consul\0\0\1\0\1"

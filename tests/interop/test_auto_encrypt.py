@@ -30,7 +30,7 @@ from tests.support.certs import TestAuthority
 
 MASTER, AGENT = ("11111111-2222-3333-4444-55555555555" + digit for digit in "56")
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 @pytest.fixture

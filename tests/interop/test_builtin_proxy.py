@@ -20,7 +20,7 @@ from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, read
 from tests.interop.connect_commands_support import Machine, echo, echoes
 from tests.support.certs import TestAuthority
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 class Mesh(NamedTuple):

@@ -9,6 +9,8 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
+pytestmark = pytest.mark.ci
+
 TARGETS = ("/v1/health/service/web?cached", "/v1/agent/connect/ca/leaf/web")
 WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
 

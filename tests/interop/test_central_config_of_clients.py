@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.interop.agent_support import (
     OURS,
     THEIRS,
@@ -20,7 +22,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 PROXY: dict[str, Any] = {
     "Name": "web-proxy", "Kind": "connect-proxy", "Port": 7777,

@@ -27,7 +27,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 Two = tuple[AgentProcess, AgentProcess]
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.interop.agent_support import THEIRS, Agents, synced
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 _ROOT = Path(__file__).resolve().parents[2]
 _CONSUL = Path(

@@ -20,7 +20,7 @@ from tests.interop.agent_support import (
 )
 from tests.support import certs
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 RULES = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
 Federation = dict[str, AgentProcess]
 

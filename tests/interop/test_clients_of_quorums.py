@@ -32,7 +32,7 @@ from tests.interop.agent_support import (
 from tests.interop.quorum_support import Cluster, term_of
 from tests.support.trees import alike_in_1_8
 
-pytestmark = [*needs_consul, pytest.mark.timeout(360), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(360), pytest.mark.nightly]
 WEB = {
     "Name": "web", "ID": "web-1", "Port": 80, "Tags": ["b", "a"], "Meta": {"k": "v"},
     "TaggedAddresses": {"wan": {"Address": "9.9.9.9", "Port": 1}},

@@ -76,7 +76,7 @@ from tests.support import protobuf_wire
 from tests.support.digest_support import digests, restored
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 4
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS), pytest.mark.nightly]
 
 ROUND = 25
 """The replicas are compared after so many requests."""

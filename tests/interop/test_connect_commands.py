@@ -24,7 +24,7 @@ from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.connect_commands_support import Machine, echo
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 Output = pytest.CaptureFixture[str]
 
 ZIPKIN_V2 = """{"http": {"name": "envoy.zipkin", "config": {

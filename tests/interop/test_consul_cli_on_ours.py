@@ -23,7 +23,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.trees import in_words_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 SAME = (
     "members", "members -detailed", "members -wan", "members -status=failed",

@@ -15,7 +15,7 @@ from proconsul.dev.ports import free_ports
 from proconsul.gossip.core.serf import MemberStatus
 from tests.interop.gossip_support import Ours, consul_binary, eventually, process, run
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 ALIVE = MemberStatus.ALIVE
 FAILED = MemberStatus.FAILED
 LEFT = MemberStatus.LEFT

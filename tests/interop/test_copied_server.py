@@ -17,7 +17,7 @@ from proconsul.server.standing import disk
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.nightly,
     pytest.mark.timeout(400),
     pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
 ]

@@ -12,7 +12,7 @@ import pytest
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from tests.support.trees import alike_in_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 SERVICE = {
     "Name": "web", "ID": "w\u00fc/1", "Port": 80, "Tags": ["b"], "Meta": {"k": "v"}, "Address": "10.0.0.1",
     "Weights": {"Passing": 3, "Warning": 2}, "EnableTagOverride": True, "Token": "secret",

@@ -8,7 +8,11 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
+
+pytestmark = pytest.mark.ci
 
 TOKEN = "7d1a7f30-0000-4000-8000-c0ffee000001"
 SAMPLES = 40

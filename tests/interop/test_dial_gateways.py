@@ -15,7 +15,7 @@ import pytest
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.connect_commands_support import Machine, echo
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 
 @pytest.fixture

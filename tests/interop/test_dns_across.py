@@ -14,7 +14,7 @@ import pytest
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
 from tests.interop.dns_support import DnsQuery, exchange
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 DNS = {"dns": 8600}
 
 

@@ -16,7 +16,7 @@ from tests.interop.dns_questions import DRAWN, EXACT, RAW, catalog
 from tests.interop.dns_support import DnsQuery, counted, exchange, plain, recursor
 from tests.interop.query_requests import BAD, BAD_TEMPLATES, BY_DNS, GOOD, REQUESTED
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 NOERROR = 0
 NXDOMAIN = 3
 ABOVE = frozenset({

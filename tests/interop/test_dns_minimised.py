@@ -15,7 +15,7 @@ from tests.interop.agent_support import OURS, Agents, ready
 from tests.interop.dns_support import DnsQuery, exchange
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 START_S = 60.0
 SETTINGS = """
 server:

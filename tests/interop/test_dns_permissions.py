@@ -13,7 +13,7 @@ from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, unti
 from tests.interop.dns_support import DnsQuery, exchange, plain
 from tests.support.trees import in_words_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 MASTER = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b900"
 SOME = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b901"
 RULES = """

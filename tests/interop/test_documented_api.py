@@ -26,6 +26,8 @@ from tests.interop.agent_support import ROOT, Agents, until
 from tests.interop.documented_world import OPERATIONS, STREAMS, SUBJECTS, DocumentedWorld, Reply
 from tests.support.openapi import described, violations
 
+pytestmark = pytest.mark.ci
+
 REFUSED_FOR_ANOTHER_REASON = {
     "PUT /v1/acl/bootstrap": "bootstrap no longer allowed",
     "DELETE /v1/operator/raft/peer": "was not found in the Raft configuration",

@@ -26,7 +26,7 @@ from tests.interop import envoy_support
 from tests.interop.edge_router import EdgeRouter, edge_router
 from tests.support.edge_routes import route, rule
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 REQUEST = b"GET / HTTP/1.1\r\nHost: a\r\ndelay-body: %d\r\n\r\n"
 
 

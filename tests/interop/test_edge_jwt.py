@@ -11,7 +11,7 @@ import pytest
 from tests.interop.edge_router import EdgeRouter, edge_router
 from tests.support.edge_routes import bearer, gateway, key_set, provider, route, rule, token_of
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 OPEN = route("open", rule("/", "b"))
 
@@ -72,7 +72,7 @@ async def test_a_broken_protected_route_denies_and_leaves_the_others_alone(
     assert (await edge.call("/")).service == "b"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_listener_has_a_default_and_an_override(edge: EdgeRouter) -> None:
     listener = {
         "Default": {"JWT": token_of("p", role="user")},
@@ -92,7 +92,7 @@ async def test_a_listener_has_a_default_and_an_override(edge: EdgeRouter) -> Non
     assert allowed == {("/", "user", "us"), ("/admin", "admin", "us")}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_client_cannot_forge_the_payload_of_any_provider(edge: EdgeRouter) -> None:
     either = route("r", rule("/either", JWT=token_of("p", "q")))
     await edge.configure(OPEN, either, provider("p"), provider("q"))
@@ -104,7 +104,7 @@ async def test_a_client_cannot_forge_the_payload_of_any_provider(edge: EdgeRoute
         assert "forged" not in str(call.headers)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_unreadable_keys_leave_open_routes_and_remote_keys_working(edge: EdgeRouter) -> None:
     async def serve_keys(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

@@ -12,7 +12,7 @@ import pytest
 from tests.interop.edge_router import EdgeRouter, edge_router
 from tests.support.edge_routes import Json, route, rule
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from tests.interop.edge_router import EdgeRouter, edge_router
 from tests.support import edge_model as model
 from tests.support.edge_routes import Json, bind, gateway, route
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 HOSTNAMES = ("a.test", "x.a.test", "*.a.test", "*.x.a.test", "*.test")
@@ -167,7 +167,7 @@ async def test_envoy_routes_as_the_specification_says(tmp_path: Path) -> None:
     assert reached.keys() == {"a", "b", "c", "d", "404"}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "criterion", range(6), ids=["kind", "length", "method", "headers", "query", "age"]
 )

@@ -25,7 +25,7 @@ from tests.interop.envoy_support import (
 from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 @contextlib.asynccontextmanager

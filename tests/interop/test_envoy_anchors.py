@@ -26,7 +26,7 @@ from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import DOMAIN, HOST, Exporter, allow, exporting
 from tests.support.mesh_signers import Signer
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 DB = service_sni("db", "dc1", DOMAIN)
 STOLEN = machine_marker("dc1.0", "stolen")
 HONEST = machine_marker("dc1.0", "honest")

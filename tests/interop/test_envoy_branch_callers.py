@@ -39,6 +39,8 @@ from tests.interop.peer_callers_support import (
 )
 from tests.support import intention_model as model
 
+pytestmark = pytest.mark.ci
+
 DB = service_sni("db", "dc1", DOMAIN)
 API = service_sni("api", "dc1", DOMAIN)
 TILLS = {("db", model.GROUP, "till"): "allow"}
@@ -127,9 +129,9 @@ def use_terminating_gateway(cluster: Exporter) -> None:
     ("is_gateway", "default", "rounds"),
     [
         (True, True, 1),
-        pytest.param(False, True, 9, marks=pytest.mark.extended),
-        pytest.param(False, False, 10, marks=pytest.mark.extended),
-        pytest.param(True, False, 5, marks=pytest.mark.extended),
+        pytest.param(False, True, 9, marks=pytest.mark.nightly),
+        pytest.param(False, False, 10, marks=pytest.mark.nightly),
+        pytest.param(True, False, 5, marks=pytest.mark.nightly),
     ],
 )
 async def test_generated_intentions_admit_what_the_model_does(
@@ -254,7 +256,7 @@ async def test_a_branch_passes_for_nobody_else_whatever_its_ca_signs(tmp_path: P
             assert is_resumed == (hints == own)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_change_closes_only_the_connections_that_it_forbids(tmp_path: Path) -> None:
     callers = [
         ("shop1", "till"),

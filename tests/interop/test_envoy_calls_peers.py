@@ -37,7 +37,7 @@ from tests.support.control_plane import ControlPlane
 from tests.support.imports_support import GATEWAY, LOCAL_DB, caller, entry, imported, upstream
 from tests.support.proxy_support import ENVIRONMENT, Agent, running_agent, sidecar_row
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 EAST_DB = "db.default.default.us.external.east.consul"
 EAST_SERVERS = "server.dc1.peering.east.consul"
 OURS, EAST, WEST = map(Authority, (DOMAIN, "east.consul", "west.consul"))

@@ -16,7 +16,7 @@ from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from tests.interop.envoy_support import HandSource, control_plane, envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 async def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None:

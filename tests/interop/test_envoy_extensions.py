@@ -16,7 +16,7 @@ from tests.interop.extension_support import Callees, teapot_module
 from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on, wait
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 BROKEN = "this is not Lua"
 
 
@@ -179,7 +179,7 @@ def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> 
     assert 'string_value: "7"' in str(mesh.callees.exports)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedMesh) -> None:
     mesh.serve("opa", mesh.callees.grpc_port)
     mesh.serve("files", mesh.callees.http_port)
@@ -195,7 +195,7 @@ def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: Extended
     mesh.responds(418)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedMesh) -> None:
     mesh.api("PUT", "/v1/config", defaults("mail", authz("Grpc", mesh.grpc), Protocol="tcp"))
     mesh.callees.denies_all = True

@@ -45,7 +45,7 @@ from tests.interop.envoy_support import (
 )
 from tests.support.control_plane import ControlPlane
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
 
 

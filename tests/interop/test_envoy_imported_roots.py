@@ -17,7 +17,7 @@ from proconsul.peering.import_checks import read_bundle
 from tests.interop.envoy_validation import validation_errors
 from tests.support.peer_support import EAST, bundle, root
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_envoy_loads_all_damaged_roots_that_are_accepted(tmp_path: Path) -> None:

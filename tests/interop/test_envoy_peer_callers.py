@@ -39,6 +39,8 @@ from tests.interop.peer_callers_support import (
 )
 from tests.support.extension_entries import lua
 
+pytestmark = pytest.mark.ci
+
 NEITHER = (False, False)
 BOTH = (True, True)
 LOCAL_DB, LOCAL_API = (service_sni(name, "dc1", DOMAIN) for name in ("db", "api"))

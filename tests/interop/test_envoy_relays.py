@@ -42,7 +42,7 @@ from tests.interop.envoy_support import (
 )
 from tests.interop.test_envoy_gateway import TRUST
 
-pytestmark = [pytest.mark.peer, pytest.mark.deadline(120)]
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(120), pytest.mark.ci]
 NAMES = ("s.server.c.consul", f"web.default.c.internal.{TRUST}")
 EVERYBODY = Topology(1, ("a", "b"))
 

@@ -26,7 +26,7 @@ from tests.interop.envoy_support import (
     running_envoy,
 )
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 HOSTS = ("127.0.0.1", "127.0.0.2", "127.1.0.1")
 NETWORKS = [
     [{"address_prefix": "127.0.0.0", "prefix_len": {"value": 24}}],

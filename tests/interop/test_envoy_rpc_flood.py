@@ -23,7 +23,7 @@ from tests.interop.envoy_support import HandSource, control_plane, running_envoy
 from tests.support.certs import TestAuthority, costly_hello
 from tests.support.rpc_support import NativeDialer, Service, contexts, soon
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 HOST = "127.0.0.1"
 NAME = "s1.server.dc1.consul"

@@ -24,7 +24,7 @@ from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import Missing, until
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 WAIT_TIMEOUT_S = 90.0
 Connection = http.client.HTTPConnection
 
@@ -255,7 +255,7 @@ def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:
     assert status(web, "/none-matches") == 200  # the default policy
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Mesh) -> None:
     """The registration keeps the earlier protocol. Both the default policy and a wildcard allow."""
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]

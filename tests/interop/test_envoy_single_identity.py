@@ -29,7 +29,7 @@ from tests.interop.test_envoy_branch_callers import (
 from tests.support.extension_entries import authz, lua
 from tests.support.forged_names import CertificateNames, forged_names, honest_names
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 PAYMENTS = uri_of("dc1", "payments")
 TILL = uri_of("shop1", "till")
 HINTS = caller_hints("till", "shop1")
@@ -61,8 +61,8 @@ async def echoed(
     "variant",
     [
         "sidecars",
-        pytest.param("terminating gateway", marks=pytest.mark.extended),
-        pytest.param("sanitized header", marks=pytest.mark.extended),
+        pytest.param("terminating gateway", marks=pytest.mark.nightly),
+        pytest.param("sanitized header", marks=pytest.mark.nightly),
     ],
 )
 async def test_a_second_identity_reaches_no_authorizer_script_or_application(
@@ -118,7 +118,7 @@ async def test_a_second_identity_reaches_no_authorizer_script_or_application(
                 assert f"x-names: {TILL}\r\n" in seen
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_the_access_log_marks_a_call_with_two_identities_as_denied(
     tmp_path: Path,
 ) -> None:

@@ -35,7 +35,7 @@ from tests.interop.tunnel_support import (
 )
 from tests.support.simulation.envoy import MARK
 
-pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(150), pytest.mark.ci]
 HELLO = client_hello(service_in("shop"))
 
 
@@ -163,7 +163,7 @@ async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(site
     assert await sites.attempt(hub, "shop") is None
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: Sites) -> None:
     hub1, hub2 = await sites.start("hub1", "hub2", workers=2)
     (shop1,) = await sites.start("shop1")
@@ -186,7 +186,7 @@ async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: S
     assert await works(await sites.call(ship, "shop", timeout_s=60))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sites: Sites) -> None:
     hub, shop = await sites.start("hub", "shop")
     await has_spares(hub)
@@ -203,12 +203,12 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sit
     assert await works(await sites.attempt(hub, "shop"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_slow_caller_gets_all_of_a_large_response(sites: Sites) -> None:
     assert await download_slowly(sites, 40_000_000) == 40_000_000
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("marks", [0, 1, 2])
 async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: int) -> None:
     """A call with marks comes from another spoke."""
@@ -233,7 +233,7 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: i
         await client.close()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route(
     sites: Sites,
 ) -> None:
@@ -262,7 +262,7 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route
         await stranger.close()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
     sites: Sites,
 ) -> None:
@@ -283,7 +283,7 @@ async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_h
     assert await works(await sites.call(hub, "shop"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None:
     await sites.register("shop")
     (hub,) = await sites.start("hub")
@@ -295,7 +295,7 @@ async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None
     assert hub.envoy.log.read_text() == logged
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_banners_arrive_although_a_reset_follows_them(sites: Sites) -> None:
     hub, depot, _, ship = await sites.start("hub", "depot", "shop", "ship")
     for gateway in (hub, depot, ship):

@@ -40,7 +40,7 @@ from tests.interop.test_envoy_calls_peers import (
 from tests.support.imports_support import EXPOSING, LOCAL_DB
 from tests.support.proxy_support import sidecar_row
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 INSIDER = "127.9.0.1"
 REMOTE_DB = "db.default.dc2.internal.t.consul"
 REMOTE_SERVERS = "server.dc2.consul"

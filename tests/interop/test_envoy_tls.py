@@ -20,7 +20,7 @@ from tests.interop.envoy_support import envoy_binary
 from tests.support.certs import CertificateFiles
 from tests.support.tls_shapes import Shape, write_files
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ from tests.interop.envoy_support import (
 from tests.support.relay_support import LOOPBACK, gateway_snapshot
 from tests.support.simulation.envoy import MARK
 
-pytestmark = [pytest.mark.peer, pytest.mark.deadline(120)]
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(120), pytest.mark.ci]
 NAMES = ("s.server.z.consul", "web.default.z.internal.t.consul")
 ONE = Topology(1, ("p",), ("a", "new", "z"))
 TWO = Topology(2, ("p", "q"), ONE.spokes)
@@ -117,7 +117,7 @@ async def test_the_first_relay_passes_calls_to_the_second_but_never_gets_them_ba
         assert sum([await square.count(name, dials) for name in "pq"]) - before == expected
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_no_call_fails_while_relays_and_spokes_come_and_go(square: Square) -> None:
     square.configure("apqz", ONE)
     for envoy in square.envoys.values():
@@ -130,7 +130,7 @@ async def test_no_call_fails_while_relays_and_spokes_come_and_go(square: Square)
     await finish(clients)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_calls_pass_relays_that_fail_all_checks_of_the_link_as_older_ones_do(
     square: Square, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -144,7 +144,7 @@ async def test_calls_pass_relays_that_fail_all_checks_of_the_link_as_older_ones_
     await finish(await square.calls())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_spoke_leaves_a_frozen_relay(square: Square) -> None:
     square.configure("apqz", TWO)
     await square.takes("p")
@@ -155,7 +155,7 @@ async def test_a_spoke_leaves_a_frozen_relay(square: Square) -> None:
     await finish(await square.calls())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_failed_checks_close_no_connection_that_has_no_other_route(square: Square) -> None:
     square.configure("apqz", ONE)
     clients = await square.calls()
@@ -166,7 +166,7 @@ async def test_failed_checks_close_no_connection_that_has_no_other_route(square:
     await finish(clients)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_failed_checks_close_no_connection_through_the_last_relay(square: Square) -> None:
     square.configure("aqz", TWO)
     await square.takes("q")
@@ -181,7 +181,7 @@ async def test_failed_checks_close_no_connection_through_the_last_relay(square: 
     await finish(clients)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_no_call_fails_when_the_relays_change_places(square: Square) -> None:
     square.configure("apqz", TWO)
     for envoy in square.envoys.values():

@@ -49,7 +49,7 @@ from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
 from tests.support.proxy_support import chain_of
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:

@@ -16,6 +16,8 @@ import pytest
 from tests.interop.agent_support import OURS, AgentProcess, until
 from tests.support.certs import TestAuthority
 
+pytestmark = pytest.mark.ci
+
 FILES = sorted((Path(__file__).parent / "configurations").iterdir())
 
 

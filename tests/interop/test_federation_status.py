@@ -25,7 +25,7 @@ from tests.support.blocking import run_blocking
 from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.sni_gateway import SniGateway
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 Address = tuple[str, int]
 

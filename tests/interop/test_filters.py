@@ -13,7 +13,7 @@ import pytest
 from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 from tests.support.trees import as_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 UUID_CHARS = 36
 NODES = [

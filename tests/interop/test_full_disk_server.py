@@ -15,6 +15,7 @@ from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 pytestmark = [
     pytest.mark.netns,
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root"),
+    pytest.mark.ci,
 ]
 DISK_BYTES = 24 << 20
 

@@ -18,7 +18,7 @@ from proconsul.testing.binaries import missing
 from tests.support import peers
 from tests.support.go_gaps import Gap, gaps_in, verdicts
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 PROGRAM = Path(__file__).with_name("go_client")
 WITHOUT_REQUEST = {

@@ -25,7 +25,7 @@ from tests.support.grpc_support import GrpcClient, StatusError, connected, messa
 from tests.support.protobuf_wire import ProtoReader
 from tests.support.rpc_support import NativeDialer, contexts
 
-pytestmark = pytest.mark.deadline(60)
+pytestmark = [pytest.mark.deadline(60), pytest.mark.ci]
 
 
 ROOT = "11111111-2222-3333-4444-555555555555"

@@ -14,6 +14,8 @@ from tests.support.audit_support import find_events
 from tests.support.certs import TestAuthority
 from tests.support.http2_client import http2_connection
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:

@@ -34,7 +34,7 @@ from tests.support.configs import runtime_config
 from tests.support.http_fake_agent import FakeAgent
 from tests.support.trees import as_of_1_8
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 Reply = tuple[int, dict[str, str], bytes]
 
 # Headers that both sides must have alike; the rest (Date, ...) says nothing about the API.

@@ -37,7 +37,7 @@ from tests.interop.raw_requests import RawRequest, generate, has_no_length, send
 from tests.support.certs import TestAuthority
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.nightly]
 
 Pair = dict[str, AgentProcess]
 UNCHANGED = ([("a", 0, b"old")], [])

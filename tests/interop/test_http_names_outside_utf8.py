@@ -11,7 +11,7 @@ import pytest
 from proconsul.interfaces.http.routes import routes
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 def test_a_key_of_consuls_snapshot_is_usable_and_no_route_minds_its_name(

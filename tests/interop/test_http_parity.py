@@ -21,7 +21,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, need
 from tests.interop.parity_steps import GROUPS, NOBODY, Step
 from tests.support.trees import as_of_1_8, differences, in_words_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 MASTER = "5ec2e700-0000-4000-8000-00000000aaaa"
 COMPARED = (

@@ -22,7 +22,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 KEYS = [base64.b64encode(bytes([number]) * 32).decode() for number in range(1, 4)]
 FILES = ("local.keyring", "remote.keyring")
@@ -112,7 +112,7 @@ def test_keys_are_rotated_from_both_sides(federation: Federation) -> None:
     _all_report_a_refusal(federation)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_server_that_was_away_during_a_rotation_joins_with_the_new_key_alone(
     tmp_path: Path,
 ) -> None:

@@ -15,7 +15,7 @@ import pytest
 from tests.interop.acl_support import acl_ready, acls, call
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
-pytestmark = [*needs_consul, pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.nightly]
 
 Request = tuple[str, str, Any]
 LONG = "x" * 10_000

@@ -19,7 +19,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = [pytest.mark.extended, *needs_consul]
+pytestmark = [pytest.mark.nightly, *needs_consul]
 
 MANAGEMENT = str(uuid.uuid4())
 RANGE = {"virtual_ip_cidr_v4": "198.18.0.0/15"}

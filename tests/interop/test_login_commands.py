@@ -14,7 +14,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, needs_consul
 from tests.interop.login_support import acl, login, may_register, run, secure_client
 from tests.support.issuer_support import Issuer
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")

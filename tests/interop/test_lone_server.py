@@ -10,6 +10,8 @@ import pytest
 
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:

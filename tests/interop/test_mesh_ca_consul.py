@@ -25,7 +25,7 @@ from tests.interop.agent_support import (
 from tests.interop.mesh_ca_support import accepted, new_key
 from tests.interop.quorum_support import voters
 
-pytestmark = [*needs_consul, pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.nightly]
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 ROOTS = "/v1/connect/ca/roots"

@@ -33,7 +33,7 @@ from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.envoy_support import envoy_binary
 from tests.interop.mesh_ca_support import new_key
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 HOST = "127.0.27.9"
 CONFIG = "/v1/connect/ca/configuration"

@@ -14,7 +14,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, both_alone, 
 from tests.interop.mesh_ca_support import accepted, new_key
 from tests.support.trees import in_words_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 Pair = tuple[AgentProcess, AgentProcess]
 CONFIG = "/v1/connect/ca/configuration"

@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.trees import alike_in_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 CONFIG = "/v1/config"
 IXN = "/v1/connect/intentions"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 GAUGE = "raft_applied_index"
 COUNTER = "raft_apply"

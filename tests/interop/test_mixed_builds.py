@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.previous_build import extract_previous, write_following
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 Build = tuple[str, ...]
 ENTRY = "/v1/config/terminating-gateway/edge"
@@ -153,7 +153,7 @@ def test_an_older_server_joins_only_while_no_newer_field_is_stored(
     wait_for_refusal(leader, "/v1/snapshot?force", snapshot, "Steward.*upgrade the server s2")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_service_field_by_the_recipe_never_splits_three_builds(
     agents: Agents, previous: Build, following: Build
 ) -> None:

@@ -26,7 +26,7 @@ from tests.interop.agent_support import (
 from tests.interop.quorum_support import Cluster, voters, write_by_its_own, write_something
 from tests.support.certs import TestAuthority
 
-pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.nightly]
 
 SNAPSHOTS = {"raft_snapshot_threshold": 20, "raft_trailing_logs": 5, "raft_snapshot_interval": "1s"}
 

@@ -10,7 +10,10 @@ import pytest
 
 from tests.interop.agent_support import OURS, Agents, ready, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
+    pytest.mark.ci,
+]
 
 
 def test_a_moved_client_takes_over_its_node_with_the_new_id_and_address(tmp_path: Path) -> None:

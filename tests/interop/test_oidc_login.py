@@ -25,7 +25,7 @@ from tests.support import peers
 from tests.support.certs import TestAuthority
 from tests.support.vault_support import NAME, Vault
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 EMAIL = """{"email": {{identity.entity.metadata.email}},
 "email_verified": {{identity.entity.metadata.verified}}, "groups": {{identity.entity.groups.names}}}"""

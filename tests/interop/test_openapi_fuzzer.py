@@ -22,7 +22,7 @@ from tests.interop.agent_support import ROOT
 from tests.support import peers
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
-pytestmark = [pytest.mark.extended, pytest.mark.netns, pytest.mark.timeout(900 + _SECONDS)]
+pytestmark = [pytest.mark.nightly, pytest.mark.netns, pytest.mark.timeout(900 + _SECONDS)]
 
 FAULTY_AGENT = """
 from proconsul.cli.main import main

@@ -19,7 +19,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 LINES = (
     "operator raft list-peers", "operator raft list-peers -stale", "operator raft remove-peer",

@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.trees import in_words_of_1_8
 
-pytestmark = [*needs_consul, pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.nightly]
 
 ENTRIES = '[{"key":"in/a","flags":7,"value":"aGk8"},{"key":"in/b","flags":0,"value":""}]'
 SAME = (

@@ -12,7 +12,7 @@ import pytest
 from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, until
 from tests.support.trees import in_words_of_1_8
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 TXN = "/v1/txn"
 KEYS = "/v1/operator/keyring"

@@ -22,7 +22,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 KEY = base64.b64encode(b"k" * 16).decode()

@@ -11,7 +11,10 @@ import pytest
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.dns_support import DnsQuery, exchange
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
+    pytest.mark.ci,
+]
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_envoys_restart_and_dns_answers_without_servers(tmp_path: Path) -> None:

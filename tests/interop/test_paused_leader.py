@@ -6,8 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.quorum_support import insist, leader_of, voters
+
+pytestmark = pytest.mark.ci
 
 KEYS = [f"/v1/kv/k/{number}" for number in range(16)]
 

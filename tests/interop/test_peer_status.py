@@ -12,6 +12,8 @@ from tests.interop.agent_support import OURS, Agents
 from tests.interop.peer_remedies import heal, problem_of, restore, run, snapshot_of
 from tests.interop.peer_stream_support import Side, changes_arrive
 
+pytestmark = pytest.mark.ci
+
 
 class Pair(NamedTuple):
     acceptor: Side

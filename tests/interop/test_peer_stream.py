@@ -5,8 +5,12 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import OURS, Agents, until
 from tests.interop.peer_stream_support import Side, changes_arrive, deletion_arrives
+
+pytestmark = pytest.mark.ci
 
 
 def test_a_peering_carries_services_both_ways_and_survives_a_restart(tmp_path: Path) -> None:

@@ -11,6 +11,8 @@ from proconsul.cli.main import main
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
+pytestmark = pytest.mark.ci
+
 WEB = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
 DB = {"ID": "db-9", "Service": "db", "Port": 5432}
 CHECK = {"Node": "far", "CheckID": "service:db-9", "Name": "up", "Status": "passing"}

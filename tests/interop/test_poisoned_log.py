@@ -27,7 +27,7 @@ from tests.interop.agent_support import (
 from tests.interop.quorum_support import Cluster, insist
 from tests.interop.replica_support import assert_equal_replicas, mixed_pair
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 NODE = {"Node": "n", "Address": "127.0.0.9"}
 WEB = {"Service": "web"}
 
@@ -138,7 +138,7 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
         assert "in use by another process" in server.cli(OURS, *command)[2]
 
 
-@pytest.mark.parametrize("mixture", ["ooo", pytest.param("tot", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("mixture", ["ooo", pytest.param("tot", marks=pytest.mark.nightly)])
 def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixture: str) -> None:
     with closing(Agents(tmp_path)) as agents:
         cluster = Cluster(agents, mixture, raft_multiplier=10, leader_multiplier=5)

@@ -10,7 +10,7 @@ import pytest
 from tests.interop.agent_support import Agents, needs_consul, until
 from tests.interop.quorum_support import Cluster, term_of, write_something
 
-pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.nightly]
 
 SUSPENDED_S = 15
 """Longer than any election timeout here, and than a real leader waits for a response (10 s)."""

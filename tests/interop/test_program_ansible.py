@@ -12,12 +12,12 @@ from tests.interop.acl_support import MASTER, call_json
 from tests.interop.programs_support import denying_server, python_program
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 PLAYBOOK = Path(__file__).with_name("playbook.yml")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_playbook_of_all_modules_succeeds(tmp_path: Path) -> None:
     command, env = python_program("ansible")
     env |= {

@@ -11,7 +11,7 @@ import pytest
 from tests.interop.programs_support import denying_server, token_for
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 PROGRAM = Path(__file__).with_name("node_program.cjs")
 RULES = """

@@ -17,7 +17,7 @@ from tests.interop.programs_support import denying_client, denying_server, fetch
 from tests.support import peers
 from tests.support.certs import TestAuthority
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 RULES = """
 agent_prefix "" { policy = "read" }
@@ -81,7 +81,7 @@ def test_targets_follow_the_catalog(server: AgentProcess, tmp_path: Path) -> Non
         until(lambda: [target["__address__"] for target in targets()] == ["127.0.0.9:81"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_300_services_are_watched_over_a_few_connections(tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("https", ["localhost"])
     https = {"cert_file": files.certificate, "key_file": files.key}

@@ -16,7 +16,7 @@ from tests.interop.agent_support import AgentProcess, until
 from tests.interop.programs_support import denying_server, fetch, running, token_for
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 RULES = """
 node_prefix "" { policy = "read" }

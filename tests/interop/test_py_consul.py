@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.agent_support import OURS, Agents, ready, until
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")

@@ -44,7 +44,7 @@ from tests.interop.agent_support import (
 from tests.support.certs import TestAuthority
 from tests.support.client_flavours import FLAVOURS, open_client
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 TOKEN = "5f0c1c1e-7f55-4a0b-9d53-0c1d1f6b1a11"
 

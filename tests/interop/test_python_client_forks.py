@@ -16,7 +16,7 @@ import pytest
 from tests.interop.agent_support import OURS, ROOT, AgentProcess, Agents, synced, until
 from tests.support import peers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 APPLICATION = """
 import os, sys
@@ -97,7 +97,7 @@ def worker_of(agent: AgentProcess) -> int:
         return int(response.read())
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_recycled_workers_leave_the_masters_lock_and_service_alone(
     agent: AgentProcess, tmp_path: Path
 ) -> None:
@@ -110,7 +110,7 @@ def test_recycled_workers_leave_the_masters_lock_and_service_alone(
     assert not agent.get("/v1/kv/?keys")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_guides_hooks_outlast_workers_and_the_agent(
     agent: AgentProcess, tmp_path: Path
 ) -> None:
@@ -128,7 +128,7 @@ def test_the_guides_hooks_outlast_workers_and_the_agent(
         until(lambda: agent.get("/v1/health/service/shop?passing"))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_workers_on_one_port_share_their_registration(agent: AgentProcess, tmp_path: Path) -> None:
     (tmp_path / "gunicorn.conf.py").write_text(EACH_WORKER)
     started = tmp_path / "started"
@@ -142,7 +142,7 @@ def test_workers_on_one_port_share_their_registration(agent: AgentProcess, tmp_p
     until(lambda: agent.log().count("removed service") == removals + 1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["absent", "hangs"])
 def test_the_election_loop_outlasts_an_outage_beyond_the_ttl(
     agent: AgentProcess, fault: str

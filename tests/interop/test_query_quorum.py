@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, ready, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 TEMPLATE = {"Type": "name_prefix_match", "Regexp": "^t-(.*)$"}
 
 

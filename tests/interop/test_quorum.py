@@ -21,7 +21,7 @@ from tests.interop.quorum_support import (
     write_something,
 )
 
-pytestmark = [*needs_consul, pytest.mark.timeout(480)]
+pytestmark = [*needs_consul, pytest.mark.timeout(480), pytest.mark.ci]
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def clusters(tmp_path: Path) -> Iterator[Callable[..., Cluster]]:
         agents.close()
 
 
-@pytest.mark.parametrize("mixture", ["oot", "ott", pytest.param("ooo", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("mixture", ["oot", "ott", pytest.param("ooo", marks=pytest.mark.nightly)])
 def test_a_life_of_a_cluster(clusters: Callable[..., Cluster], mixture: str) -> None:
     cluster = clusters(mixture)
     cluster.settled()

@@ -44,6 +44,7 @@ pytestmark = [
     pytest.mark.skipif(not CONSUL.exists(), reason=f"no consul at {CONSUL}"),
     pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
     pytest.mark.asyncio_loop,
+    pytest.mark.ci,
 ]
 KVS = 2
 

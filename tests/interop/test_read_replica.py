@@ -11,7 +11,7 @@ import pytest
 from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, until
 from tests.interop.quorum_support import insist, voters
 
-pytestmark = [*needs_consul, pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.nightly]
 
 
 @pytest.fixture

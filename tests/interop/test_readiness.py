@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 GAVE_UP = "the HTTP port opens although this agent is not ready"
 TOLERANT = {"suspicion_mult": 300}

@@ -22,7 +22,7 @@ from tests.interop.agent_support import (
 )
 from tests.interop.quorum_support import insist, leader_of, pass_leadership
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 @pytest.fixture

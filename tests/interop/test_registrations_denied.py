@@ -24,7 +24,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 MASTER = "7f9b1d2e-0000-4000-8000-000000000001"
 AGENT = "7f9b1d2e-0000-4000-8000-000000000002"
 USER = "7f9b1d2e-0000-4000-8000-000000000003"

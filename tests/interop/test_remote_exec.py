@@ -17,7 +17,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 WAIT = "-wait=4s"
 """The command cannot know who will answer: it ends after this much silence."""
 

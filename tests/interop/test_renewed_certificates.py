@@ -8,8 +8,12 @@ import ssl
 from contextlib import closing, suppress
 from pathlib import Path
 
+import pytest
+
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.support.certs import CertificateFiles, TestAuthority
+
+pytestmark = pytest.mark.ci
 
 
 def _shown(address: str, port: int, files: CertificateFiles) -> str:

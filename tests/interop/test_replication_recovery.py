@@ -14,7 +14,7 @@ from proconsul.dev.pki import REPLICATION_RULES
 from tests.interop.acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json, cli
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 INTENTIONS = "/v1/connect/intentions"
 MESH: dict[str, Any] = {"connect": {"enabled": True}}

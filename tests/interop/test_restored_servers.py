@@ -21,7 +21,7 @@ from proconsul.dev.ports import free_port
 from tests.interop.agent_support import OURS, Agents, ready, until
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 CURRENT_S = 5.0
 ROOT = str(uuid.UUID(int=1 << 100))

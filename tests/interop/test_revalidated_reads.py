@@ -12,7 +12,7 @@ import pytest
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
 from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, ready, until
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 REPEATS = 6
 
 

@@ -35,7 +35,7 @@ from tests.interop.agent_support import (
 )
 from tests.interop.quorum_support import voters
 
-pytestmark = [*needs_consul, pytest.mark.timeout(600)]
+pytestmark = [*needs_consul, pytest.mark.timeout(600), pytest.mark.ci]
 
 COMMON: dict[str, Any] = {
     "server": True, "connect": {"enabled": True}, "retry_interval": "1s",

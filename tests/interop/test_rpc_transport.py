@@ -39,6 +39,7 @@ BINARY = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/
 pytestmark = [
     pytest.mark.peer,
     pytest.mark.skipif(shutil.which(BINARY) is None, reason="no Consul: set PROCONSUL_CONSUL_BIN"),
+    pytest.mark.ci,
 ]
 
 

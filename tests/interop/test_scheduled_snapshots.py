@@ -20,7 +20,7 @@ from tests.interop.snapshots_support import (
 from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
 from tests.support.s3_support import BUCKET, KEY_ID, SECRET, s3_server
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 
 def test_a_lost_datacenter_is_restored_from_s3(

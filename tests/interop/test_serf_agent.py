@@ -11,7 +11,7 @@ from proconsul.gossip.core.serf import MemberStatus, QueryParams, UserEvent
 from proconsul.gossip.targets import JoinError
 from tests.interop.gossip_support import Ours, SerfAgent, eventually
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 ALIVE = MemberStatus.ALIVE
 FAILED = MemberStatus.FAILED
 LEFT = MemberStatus.LEFT

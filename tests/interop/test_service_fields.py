@@ -20,7 +20,10 @@ from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.fields import Field, Tag, untagged
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8"),
+    pytest.mark.ci,
+]
 
 CONSTRAINED = {
     "kind": "connect-proxy", "destination_type": "service", "mode": "local", "protocol": "http",

@@ -21,7 +21,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 IXN = "/v1/connect/intentions"
 ENTRIES = "/v1/config/service-intentions"

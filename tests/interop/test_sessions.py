@@ -23,7 +23,7 @@ from tests.interop.agent_support import (
 )
 from tests.interop.quorum_support import pass_leadership
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 BODIES = (
     "", "{}", '{"Name":"n","TTL":"300s","Behavior":"delete","LockDelay":"5s"}', '{"LockDelay":7}',

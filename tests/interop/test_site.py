@@ -11,6 +11,8 @@ from playwright.sync_api import expect
 
 from tests.e2e.console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
 
+pytestmark = pytest.mark.ci
+
 ROOT = Path(__file__).parents[2]
 
 

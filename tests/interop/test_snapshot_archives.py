@@ -19,7 +19,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 VARIES = {"Date", "X-Consul-Index", "Content-Length", "Transfer-Encoding",
           "X-Consul-Default-Acl-Policy", "X-Consul-Query-Backend"}  # fmt: skip

@@ -18,7 +18,7 @@ from tests.interop.agent_support import OURS, THEIRS, Agents, needs_consul, read
 from tests.support.certs import TestAuthority
 from tests.support.sni_gateway import SniGateway
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 THERE = Destination("dc2", "s1", ("192.0.2.2", 8300))
 

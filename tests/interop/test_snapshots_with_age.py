@@ -21,7 +21,7 @@ from tests.interop.acl_support import MASTER, acl_ready, acls, call_json
 from tests.interop.agent_support import OURS, Agents
 from tests.interop.snapshots_support import next_good, reload, snapshot
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def run(*command: str | Path, data: bytes = b"") -> bytes:

@@ -20,7 +20,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.digest_support import edit_snapshot
 
-pytestmark = [*needs_consul, pytest.mark.extended, pytest.mark.timeout(400)]
+pytestmark = [*needs_consul, pytest.mark.nightly, pytest.mark.timeout(400)]
 
 _OFTEN = (
     sys.executable,

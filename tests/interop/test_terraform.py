@@ -1,4 +1,4 @@
-"""Terraform manages the mesh's configuration. All other resources are in `soak_terraform.py`."""
+"""Terraform manages the mesh's configuration. All other resources are in `test_terraform_in_full.py`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from tests.interop.terraform_support import MESH_RULES, Terraform, https_client
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_config_entries_apply_plan_empty_and_are_destroyed(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ from tests.support.tls_shapes import (
 )
 
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.extended]
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.nightly]
 
 FIXED_SEEDS = 16
 _REQUESTS = {

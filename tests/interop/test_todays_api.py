@@ -25,7 +25,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 PORTS = [{"Name": "admin", "Port": 90}, {"Name": "http", "Port": 80, "Default": True}]
 FAR = {"Node": "far", "Address": "10.0.0.1"}

@@ -16,6 +16,8 @@ from proconsul.cli.main import main
 from tests.interop.acl_support import MASTER, acl_ready, acls, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until
 
+pytestmark = pytest.mark.ci
+
 RULES = {
     "web": 'service_prefix "web" { policy = "read" } node_prefix "" { policy = "read" }',
     "agent": 'agent "c1" { policy = "read" }',

@@ -13,7 +13,7 @@ from tests.interop.intention_histories import ENTRIES, IXN
 from tests.interop.test_mixed_builds import build_in, let_lead, quorum, restart, wait_for_refusal
 from tests.support.previous_build import OUTDATED, extract_previous
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 SOURCES = [{"Name": "new", "Action": "allow"}, {"Name": "*", "Action": "deny"}]
 ENTRY = {"Kind": "service-intentions", "Name": "db", "Sources": SOURCES}

@@ -24,7 +24,7 @@ from tests.support import authority_support
 from tests.support.authority_support import Datacenter, made_primary, made_secondary
 from tests.support.vault_support import Vault
 
-pytestmark = [pytest.mark.peer, pytest.mark.deadline(60)]
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(60), pytest.mark.ci]
 
 CONFIG = "/v1/connect/ca/configuration"
 LEAF = "/v1/agent/connect/ca/leaf/"

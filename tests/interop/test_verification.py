@@ -17,7 +17,7 @@ from proconsul.server.verification.verifier import Verifier
 from tests.interop.agent_support import THEIRS, AgentProcess, Agents, ready
 from tests.support.configs import runtime_config
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture

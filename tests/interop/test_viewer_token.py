@@ -21,6 +21,8 @@ from tests.interop.acl_support import MASTER
 from tests.interop.agent_support import Agents, until
 from tests.interop.documented_world import OPERATIONS, STREAMS, DocumentedWorld, Reply
 
+pytestmark = pytest.mark.ci
+
 NOT_DENIED = {
     "POST /v1/discovery-chain/:service",
     "POST /v1/internal/acl/authorize",

@@ -22,7 +22,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-pytestmark = needs_consul
+pytestmark = [*needs_consul, pytest.mark.ci]
 
 
 class _Recorder(http.server.BaseHTTPRequestHandler):

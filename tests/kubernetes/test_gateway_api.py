@@ -18,6 +18,12 @@ from tests.kubernetes.kube_api import Object, has_condition
 from tests.kubernetes.release import Release, application, intentions, resource
 from tests.support.certs import TestAuthority
 
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.given("CHART", "CONSUL_K8S", "DATAPLANE", "KUBE_BIN"),
+    pytest.mark.xdist_group("kubernetes"),
+]
+
 HOST = "shop.example.com"
 VERSION = "gateway.networking.k8s.io/v1beta1"
 LISTENERS = [

@@ -17,6 +17,12 @@ from tests.kubernetes.invited import CLOSED, deny_and_allow, wait_for_calls
 from tests.kubernetes.kube_api import Object, has_condition
 from tests.kubernetes.release import NAMESPACE, UPSTREAM, Release, application, intentions, resource
 
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.given("CHART", "CONSUL_K8S", "DATAPLANE", "KUBE_BIN"),
+    pytest.mark.xdist_group("kubernetes"),
+]
+
 
 def test_three_agents_vote_and_run_without_privileges(release: Release) -> None:
     release.wait_for_three_voters()

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
+
 from tests.e2e.typed_machines import Machine
 from tests.kubernetes import disruptions, machines
 from tests.kubernetes.cluster import TIMEOUT_S
 from tests.kubernetes.invited import deny_and_allow, wait_for_calls
 from tests.kubernetes.release import NAMESPACE, Release
+
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.given("CHART", "CONSUL_K8S", "DATAPLANE", "KUBE_BIN"),
+    pytest.mark.xdist_group("kubernetes"),
+]
 
 
 def check_new_pods(release: Release, machine: Machine) -> None:

@@ -15,6 +15,12 @@ from tests.kubernetes.cluster import Cluster, eventually, given
 from tests.kubernetes.kube_api import Object
 from tests.kubernetes.release import NAMESPACE, Release, resource
 
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.given("CHART", "CONSUL_K8S", "DATAPLANE", "KUBE_BIN"),
+    pytest.mark.xdist_group("kubernetes"),
+]
+
 USUAL = resource("ProxyDefaults", "global", meshGateway={"mode": "local"})
 PRINTED = "--filename=dc2-proxy-defaults.yaml"
 MIGRATE = "consul.hashicorp.com/migrate-entry"

@@ -69,7 +69,7 @@ def test_a_token_that_may_delete_a_tree_may_write_all_in_it(
         assert all(permissions.key_write(prefix + name) for name in below)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.text(max_size=6), st.sampled_from(LEVELS)), max_size=5))
 def test_hcl_and_json_read_alike(rules: list[tuple[str, str]]) -> None:

@@ -78,7 +78,7 @@ def _users_entries(state: EdgeState) -> list[c.ConfigEntry]:
     return [content(entry) for entry in entries if entry.kind != c.BOUND_API_GATEWAY]
 
 
-@pytest.mark.parametrize("histories", [4, pytest.param(200, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("histories", [4, pytest.param(200, marks=pytest.mark.nightly)])
 def test_statuses_converge_in_one_round_and_never_undo_a_write(histories: int) -> None:
     for seed in range(histories):
         rng = Random(seed)

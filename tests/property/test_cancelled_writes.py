@@ -38,7 +38,7 @@ from tests.support.oidc_support import Provider
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 WRITES = {name for name, method in METHODS.items() if not method.is_read} | {
     pattern

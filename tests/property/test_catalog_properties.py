@@ -177,7 +177,7 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         assert (found.index, found.value) == (wanted.index, wanted.value)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "field", ["service", "kind", "proxy", "connect", "tags", "address", "tagged_addresses"]
 )

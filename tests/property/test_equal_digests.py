@@ -28,7 +28,7 @@ from tests.property.wake_examples import FILLED
 from tests.property.wake_peers import CATALOG_COMMANDS, IMPORTS, PEERING
 from tests.support.digest_support import digests, restored, without_derived_rows
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 HISTORIES = int(os.environ.get("DIGEST_HISTORIES", "20"))
 """For a longer search, raise it and pass `--timeout=0`."""

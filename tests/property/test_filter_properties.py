@@ -128,7 +128,7 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
             return not compare(opposite[operator], found, wanted)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(EXPRESSIONS, st.lists(ROWS, max_size=12))
 def test_a_batch_of_rows_is_evaluated_like_each_row_alone(
     expression: str, rows: list[c.CheckServiceNode]

@@ -115,7 +115,7 @@ def test_every_blocking_query_of_the_method_table_has_requests() -> None:
     assert {name for name, requests in FIELDS.items() if requests} == set(BLOCKING)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(900 + 2 * _SECONDS)
 def test_every_change_of_a_result_reaches_its_watchers_and_caches(
     caplog: pytest.LogCaptureFixture,

@@ -26,7 +26,7 @@ def _with_trailing_data(body: bytes) -> object:
     return parse_json(body + b" trailing")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=300, deadline=None)
 @given(_VALUES, st.sampled_from([None, 1]))
 def test_valid_json_gives_its_value(value: object, indent: int | None) -> None:
@@ -34,7 +34,7 @@ def test_valid_json_gives_its_value(value: object, indent: int | None) -> None:
     assert _with_trailing_data(body) == parse_json(body) == value
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=500, deadline=None)
 @given(st.text('[]{}",:1a \\', max_size=12))
 def test_a_text_is_refused_exactly_if_it_does_not_begin_with_a_value(text: str) -> None:
@@ -62,7 +62,7 @@ _ESCAPES = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=500, deadline=None)
 @given(
     st.lists(st.sampled_from(_ESCAPES), max_size=6),

@@ -22,7 +22,7 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=500, deadline=None)
 @given(VALUES, st.integers(1, 40), st.integers(0, 2), st.lists(TOKENS, max_size=2))
 def test_a_changed_text_is_refused_with_the_error_of_the_standard_library(

@@ -31,7 +31,7 @@ JSON = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @QUICK
 @given(st.binary(max_size=40), st.sampled_from(["GET", "PUT", "DELETE"]))
 async def test_any_target_is_served(tail: bytes, method: str) -> None:
@@ -42,7 +42,7 @@ async def test_any_target_is_served(tail: bytes, method: str) -> None:
     assert b"\n" not in response.head.replace(b"\r\n", b"")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @QUICK
 @given(JSON)
 def test_definitions_decode_or_are_refused(value: object) -> None:

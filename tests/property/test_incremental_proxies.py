@@ -85,7 +85,7 @@ def _check_index_of_intentions(store: Store) -> None:
         assert found == ranked.matching(side, entry)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.virtual_time
 @settings(max_examples=12, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
 @given(st.lists(_STEPS, min_size=25, max_size=25))

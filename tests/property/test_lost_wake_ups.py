@@ -14,7 +14,7 @@ from tests.property.wake_peers import CATALOG_COMMANDS, CHANGED, DELETED, import
 from tests.property.wake_queries import BLOCKING
 from tests.property.wake_watchers import WRITE_S, WatchedServer
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
+pytestmark = [pytest.mark.virtual_time, pytest.mark.ci]
 
 
 async def _changed_methods(

@@ -15,7 +15,7 @@ from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import make_compound, unwrap_packet
 from proconsul.wire.memberlist_stream import StreamReader, encode_push_pull, wrap_stream
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 _DECODERS = [

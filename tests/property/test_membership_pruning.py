@@ -34,7 +34,7 @@ from proconsul.enrolment.provisioning import is_key_revoked
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 
 SITES = "dc1", "dc2", "dc3"
-EFFORTS = [1, pytest.param(20, marks=pytest.mark.extended)]
+EFFORTS = [1, pytest.param(20, marks=pytest.mark.nightly)]
 
 
 def _any_row(rng: random.Random) -> Row:

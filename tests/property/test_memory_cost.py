@@ -37,7 +37,7 @@ from tests.support.simulation.federation import simulate
 from tests.support.simulation.kernel import Process, current
 from tests.support.simulation.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 FACTOR = 8
 CONNECTION_BYTES = 320 << 10

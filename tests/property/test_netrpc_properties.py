@@ -17,7 +17,7 @@ from proconsul.wire.netrpc import (
     response_decoder,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SCALARS = (
     st.none()

@@ -50,7 +50,7 @@ def test_requests_round_trip(request: raft.RaftRequest) -> None:
     assert raft.decode_request(wire[0], unpack(wire[1:])) == request
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=150)
 @given(st.integers(0, 255), JUNK)
 def test_decoders_refuse_junk_politely(kind: int, value: object) -> None:

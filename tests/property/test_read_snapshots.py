@@ -69,7 +69,7 @@ _COMMANDS = st.one_of(
 )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=400, deadline=None)
 @given(
     st.lists(_COMMANDS, max_size=12),

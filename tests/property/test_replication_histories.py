@@ -309,7 +309,7 @@ def seeds() -> Iterator[int]:
 
 
 @pytest.mark.virtual_time
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(SECONDS + 900)
 @pytest.mark.parametrize(
     "releases", [[THIS_BUILD], [BASELINE], [BASELINE, THIS_BUILD]], ids=["changes", "lists", "both"]

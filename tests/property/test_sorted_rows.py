@@ -35,7 +35,7 @@ def _assert_equal(table: SortedRows[int], model: dict[str, int], prefix: str) ->
     assert table.newest("") == max(model.values(), default=0)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=500, deadline=None)
 @given(_ROWS, _CHANGES, _CHUNKS)
 def test_changes_and_their_undoing_match_a_dict_and_leave_parts_alone(
@@ -72,7 +72,7 @@ def test_changes_and_their_undoing_match_a_dict_and_leave_parts_alone(
             _assert_equal(part, expected, "b")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=200, deadline=None)
 @given(st.lists(_ROWS, max_size=4), _CHUNKS)
 def test_many_rows_are_taken_in_any_order(batches: list[dict[str, int]], chunk: int) -> None:

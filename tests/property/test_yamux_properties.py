@@ -98,7 +98,7 @@ def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]])
     assert not both & left.session._streams.keys()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.binary(max_size=64), max_size=20), st.booleans())
 def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
@@ -109,7 +109,7 @@ def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
     assert len(session._input) < wire.HEADER_BYTES
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(

@@ -214,11 +214,11 @@ async def test_responses_from_views_equal_uncached_ones(client: Client) -> None:
     assert min(hits["cached"], hits["stale"]) > 20
 
 
-@pytest.mark.parametrize("acls", [pytest.param(False, marks=pytest.mark.extended), True])
+@pytest.mark.parametrize("acls", [pytest.param(False, marks=pytest.mark.nightly), True])
 @pytest.mark.parametrize(
-    "rows_at_once", [encoder.SHORT_ROWS, pytest.param(1, marks=pytest.mark.slow)]
+    "rows_at_once", [encoder.SHORT_ROWS, pytest.param(1, marks=pytest.mark.ci)]
 )
-@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.nightly)])
 async def test_every_cached_response_is_the_present_one(
     monkeypatch: pytest.MonkeyPatch, seed: int, rows_at_once: int, acls: bool
 ) -> None:

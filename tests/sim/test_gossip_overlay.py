@@ -46,7 +46,7 @@ def test_a_spoke_probes_only_the_hub_and_six_neighbours() -> None:
     assert len(set().union(*spokes)) == SIZE
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("spokes", [SIZE // 2, SIZE - 1])
 def test_all_learn_of_failures_within_two_minutes_and_of_a_return_within_seconds(
     spokes: int,
@@ -65,7 +65,7 @@ def test_all_learn_of_failures_within_two_minutes_and_of_a_return_within_seconds
     assert net.run_until(lambda: agree([*hosts[:-4], returned]), 10)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(5))
 def test_the_survivors_agree_after_two_thirds_have_failed(seed: int) -> None:
     net = SimNet(seed, loss=0.02)

@@ -17,7 +17,7 @@ from tests.support.raftsim.world import run_seed
 RUNS = 60
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_bug_is_found(mutation: Mutation, monkeypatch: pytest.MonkeyPatch) -> None:

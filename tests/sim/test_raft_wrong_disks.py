@@ -161,7 +161,7 @@ def test_it_is_a_known_limit_that_a_witness_may_have_missed_a_new_voter() -> Non
         restart_with(leader, "emptied disk")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("mutation", "scenario"),
     [

@@ -29,7 +29,7 @@ def _cut_off(world: SimWorld, server: SimServer) -> None:
     world.network.cut.update((name, server.name) for name in others)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("old", [(), ("s1",), ("s1", "s2"), ("s2", "s3")], ids=str)
 @pytest.mark.parametrize("how", ["cut off", "suspended"])
 def test_a_follower_that_returns_after_25_s_changes_nothing(how: str, old: tuple[str, ...]) -> None:
@@ -67,7 +67,7 @@ def _succession_s(seed: int, config: Config) -> float:
     return world.time.now - began
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_dead_leader_is_succeeded_as_soon_as_without_pre_votes() -> None:
     seeds = range(1, 31)
     without = mean(_succession_s(seed, replace(DEFAULTS, pre_vote=False)) for seed in seeds)

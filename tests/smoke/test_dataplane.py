@@ -127,6 +127,7 @@ def test_streams_end_with_their_token_or_its_permission(site: Site) -> None:
     assert {end_of(call) for call in (waiting, served, demoted)} == {"PERMISSION_DENIED"}
 
 
+@pytest.mark.ci
 @pytest.mark.peer
 def test_real_envoys_follow_intentions_and_central_defaults(site: Site, tmp_path: Path) -> None:
     address = site.server.address

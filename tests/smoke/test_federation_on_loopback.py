@@ -34,7 +34,7 @@ def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: P
     assert not agents_in(tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.timeout(300)
 def test_the_demo_fails_if_a_server_dials_directly(tmp_path: Path) -> None:
     done = demo_with_a_direct_dial(tmp_path, "-loopback")

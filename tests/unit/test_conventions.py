@@ -39,19 +39,19 @@ def _files_with(pattern: str) -> set[str]:
     return {path.name for path, code in _code().items() if re.search(pattern, code)}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_only_the_plugin_starts_event_loops() -> None:
     found = _files_with(r"(asyncio|uvloop)\.(run|Runner)\b|\.run_until_complete")
     assert not found - OWN_LOOPS.keys(), "make the test an `async def`"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_only_helpers_block_on_a_coroutine() -> None:
     found = _files_with(r"def test_.*\n(?:[ )].*\n|\n)*? .*\brun_blocking\(")
     assert not found, "make the test an `async def`, and await the call"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_names_use_standard_terms() -> None:
     in_test_names = r"def test\w*_(rights|patience|mends?|vetting|whoever|under_way)[_(]"
     variables = r" (may|it|rights|patience)( = |: )"
@@ -71,7 +71,7 @@ async def test_a_test_is_cancelled_at_its_deadline() -> None:
     assert loop.time() == 5
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_leaked_task_or_socket_is_an_error_of_its_test_and_no_hang(
     pytester: pytest.Pytester,
 ) -> None:

@@ -17,12 +17,12 @@ def imports() -> dict[str, set[str]]:
     return {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_modules_form_no_cycle(imports: dict[str, set[str]]) -> None:
     TopologicalSorter(imports).prepare()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_subpackages_and_modules_of_a_package_form_no_cycle(
     imports: dict[str, set[str]],
 ) -> None:

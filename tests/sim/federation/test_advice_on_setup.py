@@ -57,7 +57,7 @@ def test_the_primary_reports_an_unknown_datacenter_until_it_is_invited(
     assert findings(s1, "intention-datacenter") == []
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_hub_with_three_servers_gets_a_note_until_it_has_a_second_gateway(
     federation: Federation,

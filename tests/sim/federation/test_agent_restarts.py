@@ -15,7 +15,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService, Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def terminate(machine: Machine, number: int = signal.SIGTERM) -> None:
@@ -35,7 +35,7 @@ def three_sites(federation: Federation) -> None:
     federation["s1"].put("/v1/config", {"Kind": "service-failover", "Name": "*", "Mode": "nearest"})
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @starts_from(three_sites)
 @pytest.mark.parametrize(

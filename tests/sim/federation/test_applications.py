@@ -37,7 +37,7 @@ def files_of(machine: Machine) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in machine.config.rglob("*") if path.is_file()}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_call_finds_its_service_wherever_it_runs_and_dns_stays_local(
     federation: Federation,
 ) -> None:
@@ -100,7 +100,7 @@ def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federa
         )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_services_outlast_a_restore_from_before_them_a_promotion_and_reboots(
     federation: Federation,
 ) -> None:
@@ -140,7 +140,7 @@ def test_no_restore_undoes_a_withdrawal(federation: Federation) -> None:
     federation.until(lambda: web.calls(api, "api"), 60)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     federation: Federation,
 ) -> None:
@@ -166,7 +166,7 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     assert s1.get("/v1/agent/service/web")["Tags"] == ["mine", "flag"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) -> None:
     s1 = federation["s1"]
     app = federation["app"]
@@ -195,7 +195,7 @@ def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) ->
     federation.until(lambda: traces() == before, 10)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
     deploy(federation)
     s1, t1, app = (federation[name] for name in ("s1", "t1", "app"))
@@ -245,7 +245,7 @@ def test_two_instances_share_a_token_until_the_last_is_removed(federation: Feder
     assert not old.is_accepted_by(federation["s1"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_timeout_reaches_the_sidecar_of_an_http_service(federation: Federation) -> None:
     app = federation["app"]
 
@@ -269,7 +269,7 @@ def test_a_withdrawal_deregisters_instances_with_any_id(federation: Federation) 
     federation.until(lambda: not federation["t1"].get("/v1/catalog/node/app")["Services"], 10)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_program_that_only_calls_gets_the_remote_port_and_is_not_in_dns(
     federation: Federation,
 ) -> None:

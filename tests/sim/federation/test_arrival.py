@@ -77,7 +77,7 @@ def test_a_branch_that_has_returned_to_lists_has_no_position(
     assert (result.status, "dc2 (has not reported)" in result.output) == (2, True)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_only_the_flag_waits_for_a_site_that_is_known_to_be_away(federation: Federation) -> None:
     s1, _ = federation.machines.values()
@@ -181,14 +181,14 @@ def test_a_single_datacenter_gets_no_line_and_no_wait(federation: Federation) ->
     assert federation.now - began < 1
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_site_that_was_only_invited_is_not_awaited(federation: Federation) -> None:
     federation["s1"].run("federation invite -branch dc3")
     assert federation["s1"].run(f"{DISCONNECT} -wait 30s").endswith(EVERYWHERE)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_wait_outlasts_the_leader_of_the_primary(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server", s2="server", s3="server", g1="gateway")
     (t1,) = federation.add_datacenter("dc2", t1="server,gateway")

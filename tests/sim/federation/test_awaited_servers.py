@@ -48,7 +48,7 @@ def gauge(server: Machine, name: str) -> float:
     return sum(row["Value"] for row in rows if row["Name"].endswith(name))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_status_names_the_awaited_server_and_the_command_gives_it_up(
     federation: Federation,
@@ -78,7 +78,7 @@ def test_status_names_the_awaited_server_and_the_command_gives_it_up(
     assert "data-set-aside" in [row["Cause"] for row in advice]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_another_datacenter_names_the_awaited_server(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -111,7 +111,7 @@ def test_a_leader_is_recovered_only_by_a_current_forced_request(federation: Fede
     federation.until(lambda: "generation = 0" not in s1.run("info"), 20)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_two_concurrent_recoveries_do_not_both_succeed(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")
@@ -125,7 +125,7 @@ def test_two_concurrent_recoveries_do_not_both_succeed(federation: Federation) -
     assert any("the same command is running on" in text(row) for row in results if not row)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_an_empty_secondary_says_that_it_needs_the_primary_to_check_a_token(
     federation: Federation,
@@ -141,7 +141,7 @@ def test_an_empty_secondary_says_that_it_needs_the_primary_to_check_a_token(
         assert "Permission denied: the token could not be checked" in text(t1.try_run(command))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_a_follower_with_a_full_disk_gives_up_on_a_dead_leader(federation: Federation) -> None:
     leader = federation.leader("dc1")
@@ -159,7 +159,7 @@ def test_a_follower_with_a_full_disk_gives_up_on_a_dead_leader(federation: Feder
     federation.until(lambda: follower.put("/v1/kv/key"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_probing_a_live_leader_costs_it_no_handshake(federation: Federation) -> None:
     leader = federation.leader("dc1")

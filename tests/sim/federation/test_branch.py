@@ -9,7 +9,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_the_centre_and_a_branch_call_each_other_and_are_green(federation: Federation) -> None:
     s1 = federation["s1"]

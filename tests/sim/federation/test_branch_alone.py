@@ -57,7 +57,7 @@ def test_the_tokens_and_the_administrator_of_a_branch_count_only_there(
     assert t1.http("PUT", "/v1/catalog/register", entry | {"Node": "other"}, gateway).status == 403
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_branch_keeps_its_protocol_until_the_centre_writes_one(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -74,7 +74,7 @@ def test_a_branch_keeps_its_protocol_until_the_centre_writes_one(federation: Fed
     assert "the centre has written its service-defaults" in refused.output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_branch_works_for_weeks_without_the_centre(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -109,7 +109,7 @@ def test_a_branch_works_for_weeks_without_the_centre(federation: Federation) -> 
     assert till.calls(scanner)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_the_local_administrator_works_without_the_centre(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -175,7 +175,7 @@ def test_the_local_administrator_works_without_the_centre(federation: Federation
     }
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_can_allow_calls_that_the_centre_has_not_foreseen(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -198,7 +198,7 @@ def test_a_branch_can_allow_calls_that_the_centre_has_not_foreseen(federation: F
     federation.until(lambda: not till.calls(stock))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_that_is_cut_off_is_not_advised_to_take_over(federation: Federation) -> None:
     federation.until(federation["s1"].status)

@@ -13,7 +13,7 @@ from tests.support.simulation.services import AddedService
 ALLOW = "the centre, allow it with `proconsul intention create -replace -allow dc:dc2/till orders`"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
     federation: Federation,
@@ -59,7 +59,7 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
     ]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_attracts_calls_and_queries_only_while_the_name_is_granted(
     federation: Federation,
@@ -101,7 +101,7 @@ def test_a_branch_attracts_calls_and_queries_only_while_the_name_is_granted(
     assert web.calls(pay)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_neither_takes_nor_shares_a_name_that_it_merely_runs(
     federation: Federation,
@@ -122,7 +122,7 @@ def test_a_branch_neither_takes_nor_shares_a_name_that_it_merely_runs(
     AddedService(s1, "api", options="-protocol http")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_one_branch_calls_another_by_its_granted_name(federation: Federation) -> None:
     s1 = federation["s1"]

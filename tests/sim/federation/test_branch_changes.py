@@ -26,7 +26,7 @@ from tests.support.simulation.replicas import server_of
 from tests.support.simulation.secrets import held_by, plant
 from tests.support.simulation.wiretap import occurring
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 CHANGES = methods.REPLICATION_CHANGES
 

@@ -70,7 +70,7 @@ def test_a_branch_learns_who_may_send_claims_but_gets_no_provider(federation: Fe
     assert "hunter2" not in str(placeholder)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_mesh_why_names_what_is_withheld(federation: Federation) -> None:
     t1 = federation["t1"]

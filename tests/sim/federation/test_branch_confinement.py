@@ -16,7 +16,7 @@ INTERVAL_S = 0.5
 OBSERVED_S = 90
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("promoted", ["", "dc2", "dc2 dc1"])
 @starts_from(two_datacenters)
 def test_calls_fail_only_in_the_first_second_of_a_confinement(

@@ -101,7 +101,7 @@ def test_the_command_names_the_request_that_it_displaces(federation: Federation)
     assert "disconnect 'peer:acme/*' db0" in s1.try_run("intention disconnect web db").output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_relays_and_three_branches)
 def test_a_disconnect_spares_unrelated_branches_and_outlasts_an_absence_and_a_promotion(
     federation: Federation,
@@ -122,7 +122,7 @@ def test_a_disconnect_spares_unrelated_branches_and_outlasts_an_absence_and_a_pr
         federation.server().run("intention disconnect * ssh")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("caller", "command"),
     [

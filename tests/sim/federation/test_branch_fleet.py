@@ -24,7 +24,7 @@ from tests.support.simulation.record_costs import running_agent
 from tests.support.simulation.services import AddedService
 from tests.support.trust_values import revocation
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def two_branches(federation: Federation) -> None:

@@ -19,7 +19,7 @@ from tests.support.simulation.services import AddedService
 HISTORIES = {"a generated one": str(generate(200001))}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("text", HISTORIES.values(), ids=list(HISTORIES))
 def test_a_hostile_branch_harms_nobody(text: str) -> None:
     outcome = play(History.parse(text))
@@ -34,7 +34,7 @@ def test_these_seeds_have_every_kind_of_step_and_each_has_a_budget() -> None:
     assert {*BRANCH_WEIGHTS, "repair"} == kinds <= OUTAGES_S.keys()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 @pytest.mark.parametrize("claim", ["promotion", "removal", "confinement", "relay"])
 def test_false_roles_of_a_full_member_are_seen(federation: Federation, claim: str) -> None:
@@ -45,7 +45,7 @@ def test_false_roles_of_a_full_member_are_seen(federation: Federation, claim: st
     assert "release" in damage(federation["s1"], "dc2", removed=(), branches=["dc2"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 @pytest.mark.parametrize(
     "claim", ["revocations", "machines", "grants", "signers", "roots", "gateways"]
@@ -56,7 +56,7 @@ def test_false_rows_of_the_primary_are_seen(federation: Federation, claim: str) 
     assert claim in damage(federation["t1"], "dc1", removed=(), branches=())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_the_requests_of_a_full_member_succeed(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -68,7 +68,7 @@ def test_the_requests_of_a_full_member_succeed(federation: Federation) -> None:
     assert {"catalog", "keys", "config entries", "ACLs"} <= {*found}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_full_member_forges_and_attracts_calls_until_its_removal(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -90,7 +90,7 @@ def test_a_full_member_forges_and_attracts_calls_until_its_removal(federation: F
     assert not intruder.calls(api, leaves)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_rebuilt_branch_does_not_wait_for_another_branch(federation: Federation) -> None:
     federation.add_branch("dc3", u1="server,gateway")

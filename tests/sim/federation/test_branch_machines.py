@@ -23,7 +23,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_setup_checks_the_gateways_that_follow_the_first_server(federation: Federation) -> None:
     federation.set_relays("dc1")
@@ -38,7 +38,7 @@ def test_setup_checks_the_gateways_that_follow_the_first_server(federation: Fede
     assert "perhaps through another gateway" in verdict_of_setup(gw3, gw3.public_address)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_three_servers_and_a_gateway_found_a_branch_and_change_roles(
     federation: Federation,
@@ -68,7 +68,7 @@ def test_three_servers_and_a_gateway_found_a_branch_and_change_roles(
     assert not any(accepts(t1, secret) for secret in former)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("loss", ["state", "state, while cut off", "disk", "revoked server"])
 @starts_from(hub_and_branch)
 def test_a_branch_returns_from_its_snapshot(federation: Federation, loss: str) -> None:
@@ -94,7 +94,7 @@ def test_a_branch_returns_from_its_snapshot(federation: Federation, loss: str) -
     federation.until(s1.status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_the_centre_replaces_a_branch_that_has_lost_everything(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -108,7 +108,7 @@ def test_the_centre_replaces_a_branch_that_has_lost_everything(federation: Feder
     assert not any(accepts(s1, secret) for secret in secrets_of(t2))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_cut_off", [False, True])
 @starts_from(client_in_secondary)
 def test_a_confined_datacenter_keeps_its_secrets_and_its_local_calls(

@@ -173,7 +173,7 @@ def test_the_exchanges_of_a_branch_are_throttled(federation: Federation) -> None
         s1.wait(flood(), unit="agent")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -223,7 +223,7 @@ def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federati
     assert "enrol" not in [change["op"] for _, change in changes]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_that_misses_two_rotations_delays_neither_and_returns(
     federation: Federation,
@@ -240,7 +240,7 @@ def test_a_branch_that_misses_two_rotations_delays_neither_and_returns(
     _assert_healthy_branch(federation)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_datacenter_that_is_promoted_and_confined_in_a_split_ends_as_a_branch(
     federation: Federation,
@@ -254,7 +254,7 @@ def test_a_datacenter_that_is_promoted_and_confined_in_a_split_ends_as_a_branch(
     assert federation["t1"].get("/v1/operator/federation/primary")["Primary"] == "dc1"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_former_primary_can_be_confined(federation: Federation) -> None:
     federation.until(lambda: federation.promote("dc2"))
@@ -264,7 +264,7 @@ def test_a_former_primary_can_be_confined(federation: Federation) -> None:
     federation.until(federation["s1"].status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("snapshot_is_older", [True, False])
 def test_a_rebuilt_primary_learns_marks_and_revocations_from_a_branch_alone(
     federation: Federation, snapshot_is_older: bool
@@ -286,7 +286,7 @@ def test_a_rebuilt_primary_learns_marks_and_revocations_from_a_branch_alone(
     assert not _record(s1).members("dc1", "c1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_is_rebuilt_from_its_snapshot(federation: Federation) -> None:
     federation.until(federation["t1"].status)
@@ -296,7 +296,7 @@ def test_a_branch_is_rebuilt_from_its_snapshot(federation: Federation) -> None:
     _assert_healthy_branch(federation)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_cut_off_branch_replaces_the_signer_of_a_revoked_server(federation: Federation) -> None:
     t1 = federation["t1"]

@@ -147,7 +147,7 @@ def test_no_method_and_no_protocol_harms_the_primary(federation: Federation) -> 
     assert b"global-management" in changes.received
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_two_branches)
 def test_nor_does_any_route_through_a_follower_or_to_another_branch(federation: Federation) -> None:
     observer = Observer(federation)
@@ -165,7 +165,7 @@ def test_nor_does_any_route_through_a_follower_or_to_another_branch(federation: 
     observer.assert_unharmed(everything)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("type_byte", "purpose"),
     [
@@ -197,7 +197,7 @@ def test_nor_do_many_requests_on_any_kind_of_connection(
         observer.assert_unharmed(attempts)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_the_same_requests_from_a_full_member_steal_and_change(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -227,7 +227,7 @@ def test_the_same_requests_from_a_full_member_steal_and_change(federation: Feder
     assert observer.leaks(a for a in attempts if a.name in leaking).keys() == leaking
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_the_observer_sees_a_handler_that_passes_a_request_on(federation: Federation) -> None:
     observer = Observer(federation)
@@ -300,7 +300,7 @@ def test_only_listed_keys_count_against_the_connections_of_a_branch(federation: 
     assert limiter.held("branch dc2") == limiter.limit
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_two_branches)
 def test_a_client_of_a_branch_finds_what_only_that_branch_may_call(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -96,10 +96,8 @@ class Liar:
         }
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(2), pytest.param(range(2, 25), marks=pytest.mark.extended)]
-)
-@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 25), marks=pytest.mark.nightly)])
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_lying_branch_fails_no_report_and_blames_only_itself(
     federation: Federation, seeds: range
@@ -130,7 +128,7 @@ def test_a_lying_branch_fails_no_report_and_blames_only_itself(
     assert quoted
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -158,7 +156,7 @@ def test_all_reports_are_green_at_the_centre_and_in_the_branch(federation: Feder
     assert not (t1.data / "history/services.json").exists()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_what_if_advises_no_branch_to_promote_itself(federation: Federation) -> None:
     for name in "s1", "t1":

@@ -111,7 +111,7 @@ def test_a_branch_cannot_turn_the_centre_against_its_own_machines(federation: Fe
     assert {(host, port) for name, host, port in dials if (name, port) == ("s1", 22)} == {outside}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_three_founders_share_a_key_across_a_rotation_and_survive_faults(
     federation: Federation,
@@ -146,7 +146,7 @@ def test_three_founders_share_a_key_across_a_rotation_and_survive_faults(
     federation.until(lambda: s1.status() and federation["t1"].status())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_branches_call_each_other_and_cost_each_other_nothing_while_idle(
     federation: Federation,
@@ -176,7 +176,7 @@ def test_branches_call_each_other_and_cost_each_other_nothing_while_idle(
     s1.run("federation status -matrix")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("cooperates", [True, False])
 @starts_from(two_datacenters)
 def test_a_confined_datacenter_is_dropped_from_the_wan_pool(

@@ -56,7 +56,7 @@ def test_the_centre_manages_a_branch_without_a_real_secret(federation: Federatio
     federation.until(lambda: not t1.http("GET", SELF, token=derived), 5)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_branch_has_a_whole_entry_only_while_it_is_named(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -68,7 +68,7 @@ def test_a_branch_has_a_whole_entry_only_while_it_is_named(federation: Federatio
     assert "planted" not in str(s1.get("/v1/config/service-router/web?dc=dc2"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_hostile_responses_fail_only_their_own_requests(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -84,7 +84,7 @@ def test_hostile_responses_fail_only_their_own_requests(federation: Federation) 
     assert s1.get("/v1/catalog/nodes?dc=dc2")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_stalling_branches_delay_the_usage_only_once(federation: Federation) -> None:
     async def stall(method: str, body: bytes) -> bytes:
@@ -99,7 +99,7 @@ def test_stalling_branches_delay_the_usage_only_once(federation: Federation) -> 
     assert federation.now - started_s == pytest.approx(BRANCH_USAGE_S, abs=1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_confinement_replaces_the_secrets_in_a_running_datacenter(federation: Federation) -> None:
     _, c1 = federation.add_datacenter("dc1", s1="server,gateway", c1="client")
     (t1,) = federation.add_datacenter("dc2", t1="server,gateway")

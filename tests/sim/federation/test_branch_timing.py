@@ -19,7 +19,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.replicas import server_of
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_file", [True, False], ids=["outdated file", "lost file"])
 def test_a_server_that_missed_a_confinement_passes_no_request_to_its_leader(
     federation: Federation, monkeypatch: pytest.MonkeyPatch, has_file: bool
@@ -57,7 +57,7 @@ def test_a_server_that_missed_a_confinement_passes_no_request_to_its_leader(
     assert "stolen" not in s1.run("catalog nodes")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_confinement_ends_the_calls_that_await_an_unchecked_response(
     federation: Federation,
@@ -83,7 +83,7 @@ def test_a_confinement_ends_the_calls_that_await_an_unchecked_response(
         s1.wait(call_while_confining(), unit="agent")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_that_never_responds_blocks_no_procedure(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -106,7 +106,7 @@ def test_a_branch_that_never_responds_blocks_no_procedure(federation: Federation
     assert {"Enrolment.Site", "AgentCA.Progress", "Machines.Withdraw"} <= stalled
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_copies_nothing_from_a_server_that_missed_the_primarys_recovery(
     federation: Federation,

@@ -35,6 +35,6 @@ def test_a_cached_certificate_needs_permission_for_its_service(agent: AttackedAg
     assert not agent.gives_away_a_cached_certificate()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_every_attempt_succeeds_with_a_management_token(agent: AttackedAgent) -> None:
     assert [each for each in attempts() if not agent.falls_to(each, is_authorized=True)] == []

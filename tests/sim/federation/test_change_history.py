@@ -206,7 +206,7 @@ def test_a_conflict_in_config_apply_names_the_author_of_the_other_change(
         assert "(last recorded change: by ada at 20" in result.output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_promotion_and_a_removal_have_their_author(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()
@@ -222,7 +222,7 @@ def test_a_promotion_and_a_removal_have_their_author(federation: Federation) -> 
     assert (removal["Author"], removal["Difference"][0]) == ("ada", "+ op=remove datacenter=dc1")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_a_restore_does_not_rewind_the_changes(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -35,7 +35,7 @@ def until_whole(federation: Federation) -> None:
         federation.until(federation.server(datacenter).status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_machine_keeps_its_service_through_every_change_of_roles(federation: Federation) -> None:
     assert len(set(pairwise(EVERY_CHANGE))) == 4 * 3
     app = federation["app"]
@@ -121,7 +121,7 @@ def test_a_spent_invitation_gives_no_role_back_and_a_revocation_closes_all(
     assert s1.run("federation invitations").count("revoked") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_gateway_that_adds_the_server_role_founds_its_datacenter(federation: Federation) -> None:
     first = federation.machine("dc3", "u1", G)
     join = f"-join {federation.invite('dc3')}"
@@ -147,7 +147,7 @@ def test_the_primarys_leader_becomes_a_client_and_no_restore_undoes_that(
     assert [row["Node"] for row in s1.get("/v1/catalog/service/consul")] == ["s2"]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
     federation: Federation,
 ) -> None:
@@ -165,7 +165,7 @@ def test_machines_boot_with_new_addresses_and_need_help_only_if_all_do(
     until_whole(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Federation) -> None:
     t1 = federation["t1"]
     app = federation["app"]
@@ -180,7 +180,7 @@ def test_a_name_is_free_as_soon_as_members_does_not_show_it_alive(federation: Fe
     until_whole(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_the_only_server_of_a_secondary_is_replaced_under_its_name(
     federation: Federation, has_snapshot: bool
@@ -233,7 +233,7 @@ def test_a_replaced_only_server_that_reaches_no_other_gets_no_writes_from_a_redi
     assert old.http("GET", "/v1/kv/later").status == 404
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     federation: Federation,
 ) -> None:
@@ -264,7 +264,7 @@ def test_a_client_leaves_a_replaced_server_that_returns_after_a_rotation(
     until_whole(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: Federation) -> None:
     federation["s1"].power_off()
     (t1 := federation["t1"]).restart()
@@ -280,7 +280,7 @@ def test_an_only_server_that_starts_alone_accepts_writes_after_15_s(federation: 
     assert t1.run("kv get early").strip() == "yes"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_status_reports_a_replacement_that_a_lost_primary_has_forgotten(
     federation: Federation,
 ) -> None:
@@ -309,7 +309,7 @@ def test_no_server_starts_empty_beside_a_leader(federation: Federation) -> None:
     assert "leave -start-empty out" in new.set_up(options).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_one_command_rotates_the_gossip_key_and_absent_machines_follow(
     federation: Federation,
 ) -> None:

@@ -10,19 +10,19 @@ from tests.support.simulation.services import Service
 
 CASES = [
     (200, "s1 t1 c2", ""),
-    pytest.param(200, "s1 t1 c2", "tls ca rotate", marks=pytest.mark.soak),
+    pytest.param(200, "s1 t1 c2", "tls ca rotate", marks=pytest.mark.nightly),
     (200, "s1 t1 c2", "promote"),
     (-200, "s1 t1 c2", "tls ca rotate"),
-    pytest.param(4000, "s1 t1 c2", "", marks=pytest.mark.soak),
+    pytest.param(4000, "s1 t1 c2", "", marks=pytest.mark.nightly),
     *(
-        pytest.param(days, machines, "", marks=pytest.mark.soak)
+        pytest.param(days, machines, "", marks=pytest.mark.nightly)
         for days in (0.02, -0.02, 400, -400, 4000, -4000)
         for machines in ("s1", "t1", "c2", "t1 c2", "s1 t1")
     ),
 ]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(("days", "machines", "meanwhile"), CASES)
 @starts_from(client_in_secondary)
 def test_calls_work_again_after_the_clocks_are_corrected(

@@ -112,7 +112,7 @@ def test_a_team_needs_the_permissions_for_exactly_its_own_entries(federation: Fe
     assert not s1.try_run(f"config diff {theirs}", token=stranger)
 
 
-@pytest.mark.parametrize("is_applied", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_applied", [False, pytest.param(True, marks=pytest.mark.ci)])
 @starts_from(two_datacenters)
 def test_prune_and_conflicts_outlast_a_promotion(federation: Federation, is_applied: bool) -> None:
     s1 = federation["s1"]
@@ -184,7 +184,7 @@ def test_a_change_of_the_default_protocol_names_the_services_that_inherit_it(
     s1.run(f"config apply -prune -yes {folder}")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_2000_entries_are_one_command_and_a_larger_change_is_refused_whole(
     federation: Federation,
@@ -207,7 +207,7 @@ def test_2000_entries_are_one_command_and_a_larger_change_is_refused_whole(
     assert len(s1.get("/v1/config/service-defaults")) == 500
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_secondary_applies_to_the_primary_and_continues_after_a_promotion(
     federation: Federation,

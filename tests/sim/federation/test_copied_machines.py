@@ -72,7 +72,7 @@ def test_the_fence_outlasts_restarts_until_it_is_lifted(federation: Federation) 
     assert copy.is_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_link", [True, False])
 @pytest.mark.parametrize("role", ["leader", "follower", "client"])
 @starts_from(three_servers_and_client)
@@ -96,7 +96,7 @@ def test_a_copy_is_fenced_before_it_changes_anything(
     assert "erase the copy" in status.output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_link", [True, False])
 @pytest.mark.parametrize("role", ["follower", "client"])
 @starts_from(three_servers_and_client)
@@ -119,7 +119,7 @@ def test_a_copy_from_a_partition_yields_even_to_an_original_that_has_restarted_s
     assert original.get(f"/v1/catalog/node/{original.name}")["Node"]["Address"] == original.address
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("role", ["follower", "client"])
 @starts_from(three_servers_and_client)
 def test_one_of_three_that_start_together_remains(federation: Federation, role: str) -> None:
@@ -133,7 +133,7 @@ def test_one_of_three_that_start_together_remains(federation: Federation, role: 
     federation.until(survivor.is_ready)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("role", ["follower", "client"])
 @starts_from(three_servers_and_client)
 def test_the_old_machine_is_fenced_after_a_migration(federation: Federation, role: str) -> None:
@@ -148,7 +148,7 @@ def test_the_old_machine_is_fenced_after_a_migration(federation: Federation, rol
     assert new.is_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers_and_client)
 def test_machines_that_move_or_swap_addresses_are_not_fenced(federation: Federation) -> None:
     federation["c1"].move()
@@ -158,7 +158,7 @@ def test_machines_that_move_or_swap_addresses_are_not_fenced(federation: Federat
     assert "machine-copy" not in federation.until(federation["s1"].status).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation) -> None:
     copy = federation["t1"].clone()
@@ -172,7 +172,7 @@ def test_another_datacenter_reports_the_copy_of_a_gateway(federation: Federation
     assert {row["Value"] for row in gauges if row["Name"].endswith("members.fenced")} == {1}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_client_that_sees_two_copies_of_its_server_is_enough(federation: Federation) -> None:
     federation.sleep(2)
@@ -183,7 +183,7 @@ def test_a_client_that_sees_two_copies_of_its_server_is_enough(federation: Feder
     assert federation["c1"].put("/v1/kv/key")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers_and_client)
 def test_one_link_ends_a_second_quorum_that_began_in_a_partition(federation: Federation) -> None:
     original = choose(federation, "follower")
@@ -209,8 +209,8 @@ def small_by_hand(federation: Federation) -> None:
     "change",
     [
         "copy",
-        pytest.param("copy of 0.2.0", marks=pytest.mark.slow),
-        pytest.param("original", marks=pytest.mark.slow),
+        pytest.param("copy of 0.2.0", marks=pytest.mark.ci),
+        pytest.param("original", marks=pytest.mark.ci),
     ],
 )
 @starts_from(small_by_hand)
@@ -236,7 +236,7 @@ def test_a_fence_ends_when_the_identities_differ(federation: Federation, change:
     assert not (copy.data / "fenced").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_an_enrolled_copy_is_fenced_until_it_has_its_own_key(federation: Federation) -> None:
     copy = federation["c1"].clone()
@@ -292,7 +292,7 @@ def test_a_silent_original_ends_no_fence_until_an_operator_says_that_it_has_left
     assert copy.is_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("then", ["nothing", "copy restarts", "all restart"])
 @starts_from(server_and_client)
 def test_the_copy_of_a_client_starts_once_the_original_has_left(
@@ -310,7 +310,7 @@ def test_the_copy_of_a_client_starts_once_the_original_has_left(
     assert "machine-copy" not in federation.until(federation["s1"].status).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_waiting_copy_does_not_take_over_while_the_original_reboots(
     federation: Federation,
@@ -329,7 +329,7 @@ def test_a_waiting_copy_does_not_take_over_while_the_original_reboots(
     assert is_fenced(copy)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_waiting_copy_notices_that_its_fence_was_deleted(federation: Federation) -> None:
     copy = fenced_copy_of(federation["c1"])
@@ -339,7 +339,7 @@ def test_a_waiting_copy_notices_that_its_fence_was_deleted(federation: Federatio
     federation.until(copy.is_ready, 60)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers_and_client)
 def test_the_copy_of_a_server_stays_fenced_after_the_original_has_left(
     federation: Federation,
@@ -357,7 +357,7 @@ def configured_by_hand(federation: Federation) -> None:
     add_cluster(federation, "s", 3)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_link", [True, False])
 @pytest.mark.parametrize("name", ["s2", "sc"])
 @starts_from(configured_by_hand)
@@ -376,7 +376,7 @@ def test_a_copy_with_a_new_name_is_fenced(
     assert "WARNING (machine-copy)" in federation["s1"].status().output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["s2", "renamed"])
 @starts_from(configured_by_hand)
 def test_a_new_server_with_a_used_id_is_fenced(federation: Federation, name: str) -> None:
@@ -391,7 +391,7 @@ def test_a_new_server_with_a_used_id_is_fenced(federation: Federation, name: str
     assert s2.get("/v1/catalog/node/s2")["Node"]["Address"] == s2.address
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(configured_by_hand)
 def test_an_image_with_a_new_name_and_id_is_another_machine(federation: Federation) -> None:
     other = federation["sc"].clone()

@@ -119,8 +119,8 @@ class Decades:
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(0, marks=pytest.mark.slow),
-        *(pytest.param(seed, marks=pytest.mark.soak) for seed in (1, 2, 3)),
+        pytest.param(0, marks=pytest.mark.ci),
+        *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (1, 2, 3)),
     ],
 )
 def test_21_years_need_no_operator(federation: Federation, seed: int) -> None:

@@ -24,7 +24,7 @@ def two_gateways_each(federation: Federation) -> None:
     federation.add_datacenter("dc2", s2="server,gateway", g2="gateway")
 
 
-pytestmark = [starts_from(two_gateways_each), pytest.mark.slow]
+pytestmark = [starts_from(two_gateways_each), pytest.mark.ci]
 
 
 def test_a_blocking_query_outlasts_the_restart_of_every_gateway_and_ends_on_time(

@@ -54,7 +54,7 @@ def test_a_refused_command_and_a_removal_leave_nothing(
     assert files_of(app) == before
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(
     federation: Federation,
 ) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.support.simulation.federation import Federation
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @starts_from(two_datacenters)

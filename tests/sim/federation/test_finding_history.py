@@ -64,7 +64,7 @@ def test_the_history_names_only_the_services_that_the_token_may_read_now(
     assert thief.call(t1, methods.STATUS_HISTORY, HistoryCopyRequest(), thief.identities[0]) is None
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_shop_without_power_for_four_minutes_and_a_till_down_for_five(
     federation: Federation,
@@ -91,7 +91,7 @@ def test_a_shop_without_power_for_four_minutes_and_a_till_down_for_five(
     assert "dc3" not in federation["t1"].as_root("federation history").output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_branch_that_was_cut_off_adds_its_own_account(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -112,7 +112,7 @@ def test_a_branch_that_was_cut_off_adds_its_own_account(federation: Federation) 
     assert sum(map(seconds, history(s1, "dc2", "since=150s")["Unknown"])) <= 10
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_the_history_outlives_the_leader_that_recorded_it(federation: Federation) -> None:
     federation.sleep(30)
@@ -166,7 +166,7 @@ def faults(machine: Machine, site: str) -> list[tuple[str, str, str]]:
     return [(row["Cause"], row["End"], row["Reason"]) for row in rows if row["Severity"] != "note"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_after_a_planned_promotion_the_new_primary_records_and_nobody_records_a_fault(
     federation: Federation,
@@ -183,7 +183,7 @@ def test_after_a_planned_promotion_the_new_primary_records_and_nobody_records_a_
     assert history(s1, "dc2", "since=30s")["Unknown"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_hub_on_new_disks_gets_the_accounts_and_does_not_know_its_own_past(
     federation: Federation,
@@ -234,7 +234,7 @@ def unknown_s(machine: Machine, site: str, since_s: int, length_s: int) -> float
     return sum(map(seconds, history(machine, site, query)["Unknown"]))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(large_hub_with_shop)
 def test_a_new_leader_of_the_hub_loses_no_outage_and_invents_no_observation(
     federation: Federation,
@@ -258,7 +258,7 @@ def test_a_new_leader_of_the_hub_loses_no_outage_and_invents_no_observation(
         assert unknown_s(server, "dc1", lost_s + 1, 1) == 1, "the hub had no leader"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(outbound_sites)
 def test_after_a_forced_promotion_the_time_of_the_lost_primary_is_unknown(
     federation: Federation,

@@ -86,7 +86,7 @@ def test_servers_that_relay_to_a_real_one_never_enter_raft(federation: Federatio
     federation.until(lambda: s2.put("/v1/kv/a"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_relayed_servers_do_not_count_for_bootstrap_expect(federation: Federation) -> None:
     t1, t2, t3 = (federation.machine("dc2", name, "server") for name in ("t1", "t2", "t3"))
@@ -103,7 +103,7 @@ def test_relayed_servers_do_not_count_for_bootstrap_expect(federation: Federatio
     federation.until(lambda: federation.has_all_voters("dc2"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(large_primary)
 def test_a_new_leader_keeps_a_server_that_gossip_conceals(federation: Federation) -> None:
     s1, s2, s3, c1 = federation.machines.values()
@@ -117,7 +117,7 @@ def test_a_new_leader_keeps_a_server_that_gossip_conceals(federation: Federation
     assert s3.is_ready()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(large_primary)
 def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Federation) -> None:
     s1, s2, s3, _ = federation.machines.values()
@@ -130,7 +130,7 @@ def test_a_server_that_leaves_or_is_forced_to_is_still_removed(federation: Feder
     assert s1.put("/v1/kv/a")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(large_primary_and_secondary)
 def test_forged_versions_block_no_write_revocation_or_promotion(federation: Federation) -> None:
     s1, s2, _, c1, t1 = federation.machines.values()
@@ -165,7 +165,7 @@ def test_a_datacenter_cannot_veto_its_removal(federation: Federation) -> None:
     federation.until(lambda: s1.get("/v1/catalog/datacenters") == ["dc1"], 10)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("liar", ["c1", "t1"])
 @starts_from(large_primary_and_secondary)
 def test_gossip_invents_no_datacenter(federation: Federation, liar: str) -> None:
@@ -211,9 +211,9 @@ def random_lie(
     return [message for step in rng.choices(steps, (2, 1, 1), k=3) for message in step()]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in range(1, 12))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.nightly) for n in range(1, 12))]
 )
 @starts_from(large_primary_and_secondary)
 def test_random_lies_change_nothing_that_servers_believe_about_each_other(

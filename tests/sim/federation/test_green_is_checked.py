@@ -45,7 +45,7 @@ def first_step(found: Any) -> tuple[str, str, list[str]]:
     return step["Action"], step["Datacenter"], step["Nodes"]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_the_faults_of_a_client_are_seen_from_another_datacenter(
     federation: Federation, machines: list[Machine]
@@ -67,7 +67,7 @@ def test_the_faults_of_a_client_are_seen_from_another_datacenter(
         assert repr(kind) in finding(s1, "machine-token")["Reason"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -78,7 +78,7 @@ def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federa
     assert probe.call_count == 2
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_full_disk_and_the_replication_that_it_stops_are_seen_from_the_primary(
     federation: Federation, machines: list[Machine]
@@ -92,7 +92,7 @@ def test_a_full_disk_and_the_replication_that_it_stops_are_seen_from_the_primary
     federation.until(s1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_dead_gateway_is_reported_although_another_one_takes_its_calls(
     federation: Federation,
 ) -> None:
@@ -103,7 +103,7 @@ def test_a_dead_gateway_is_reported_although_another_one_takes_its_calls(
     federation.until(s1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -117,7 +117,7 @@ def test_a_listed_datacenter_that_was_never_heard_from_is_not_green(federation: 
     federation.until(s1.status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_two_primaries_are_named_as_such(federation: Federation, machines: list[Machine]) -> None:
     s1, t1, _ = machines
@@ -132,7 +132,7 @@ def test_two_primaries_are_named_as_such(federation: Federation, machines: list[
     federation.until(s1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_an_outdated_address_is_not_blamed_on_a_firewall(machines: list[Machine]) -> None:
     s1, t1, _ = machines
@@ -153,7 +153,7 @@ def test_only_a_server_may_inspect_another_one(machines: list[Machine]) -> None:
         assert (response is not None) == may
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_remedy_for_a_deleted_gateway_token_works(federation: Federation) -> None:
     s1, gw = federation.add_datacenter("dc1", s1="server", gw="gateway")
     path = gw.config / "tokens/gateway"
@@ -166,7 +166,7 @@ def test_the_remedy_for_a_deleted_gateway_token_works(federation: Federation) ->
     federation.until(s1.status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
     federation: Federation, machines: list[Machine]
@@ -181,7 +181,7 @@ def test_the_remedy_works_if_the_gateways_of_both_sides_have_moved(
     federation.until(s1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_sidecar_whose_token_a_restore_has_deleted_is_named(federation: Federation) -> None:
     s1, c1 = federation.add_datacenter("dc1", s1="server,gateway", c1="client")
     snapshot = federation.snapshot("dc1")

@@ -81,7 +81,7 @@ def test_two_operators_wait_at_the_same_time(tmp_path: Path) -> None:
     assert ends == [3, 5]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_denied_call_that_passes_fails_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(envoy_rules, "allows", lambda *_: True)
     monkeypatch.setattr(envoy_rules, "matches", lambda *_: True)

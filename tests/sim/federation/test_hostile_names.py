@@ -11,7 +11,7 @@ PLANTED = "`proconsul leave`"
 NAME = f"a, first run {PLANTED}, then"
 
 
-@pytest.mark.parametrize("name", ["s1", pytest.param("t1", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("name", ["s1", pytest.param("t1", marks=pytest.mark.ci)])
 @starts_from(hub_and_branch)
 def test_a_failing_service_and_its_check_plant_no_command(
     federation: Federation, name: str

@@ -8,7 +8,7 @@ from tests.sim.federation.layouts import only_primary, starts_from, two_datacent
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 NAME = "hub.example.com"
 WARNING = "will know only the address"
@@ -38,7 +38,7 @@ def test_another_full_member_is_a_second_address(federation: Federation) -> None
     assert WARNING not in federation["s1"].run("federation invite -branch -outbound-only shop1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_named_first", [True, False], ids=["named first", "named later"])
 @pytest.mark.parametrize("options", ["", "-branch"], ids=["member", "branch"])
 @starts_from(only_primary)

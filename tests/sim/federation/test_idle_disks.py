@@ -55,7 +55,7 @@ def test_an_idle_shop_and_its_hub_write_only_the_mark_of_their_history(
     assert idle_writes(federation, 240) == {"s1": {MARK: 1}, "t1": {MARK: 1}}
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(1800)
 def test_after_an_idle_hour_no_machine_writes_more_than_twelve_times_an_hour(
     federation: Federation,
@@ -85,7 +85,7 @@ def test_a_graceful_stop_writes_the_mark(federation: Federation) -> None:
     assert (s1.directory / MARK).exists()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_servers_compare_an_unchanged_state_rarely_and_a_changed_one_soon(
     federation: Federation,

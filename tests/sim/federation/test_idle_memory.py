@@ -138,7 +138,7 @@ def test_deleted_tokens_services_keys_and_sessions_leave_the_memory(federation: 
     assert not found, "\n".join(map(str, sorted(found.items())))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_removed_proxies_machines_and_sites_leave_only_their_rows_in_the_record(
     federation: Federation,

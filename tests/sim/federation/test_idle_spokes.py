@@ -24,7 +24,7 @@ def idle_cost(federation: Federation, meter: WanMeter, names: list[str]) -> tupl
     return sum(connections.values()), sum(sizes.values())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_idle_spokes_send_each_other_no_rpc_but_know_their_distance(federation: Federation) -> None:
     def called_by(name: str) -> set[str]:
         pool = federation.server(name).agent.core.server.network.connections
@@ -48,7 +48,7 @@ def test_idle_spokes_send_each_other_no_rpc_but_know_their_distance(federation: 
     assert [(row["AliveServers"], row["FailedServers"]) for row in rows] == [(1, 0)] * 4
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_twice_the_spokes_cost_each_no_more_even_if_some_are_off(federation: Federation) -> None:
     names = [f"dc{number}" for number in range(2, 18)]

@@ -61,12 +61,12 @@ def test_each_command_of_a_short_history_has_its_effect() -> None:
     assert_passes(SHORT)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_removal_of_a_person_outlasts_an_absence_a_restore_and_a_promotion() -> None:
     assert_passes(WITH_PEOPLE)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @each_fault
 def test_a_generated_history_fails_only_with_the_planted_fault(fault: Fault) -> None:
     history = generate(fault.seed)
@@ -75,7 +75,7 @@ def test_a_generated_history_fails_only_with_the_planted_fault(fault: Fault) -> 
     assert_passes(history)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @each_fault
 def test_the_short_history_finds_the_planted_fault(fault: Fault) -> None:
     with fault.plant():

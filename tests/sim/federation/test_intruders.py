@@ -102,7 +102,7 @@ def test_a_removed_server_changes_nothing_by_replaying_signed_rows(
     assert _record(s1) == before
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(settled_pair)
 def test_malformed_rows_and_roles_are_left_out(
     federation: Federation, pair: tuple[Machine, Machine]
@@ -140,7 +140,7 @@ def test_malformed_rows_and_roles_are_left_out(
     assert Membership.decode(stored) == before
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(settled_pair)
 def test_many_signers_do_not_stop_the_exchange(
     federation: Federation, pair: tuple[Machine, Machine]

@@ -50,7 +50,7 @@ def test_every_command_of_our_own_is_run_for_its_document() -> None:
         assert "-format=json" in (TESTS / path).read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()
@@ -87,7 +87,7 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     assert len(document(s1, "tls ca rotate -detach")["Roots"]) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_the_commands_for_services(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -132,8 +132,7 @@ def _exports(federation: Federation) -> str:
     return str(path)
 
 
-@pytest.mark.slow
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_the_commands_that_set_a_machine_up(federation: Federation) -> None:
     s1, _, c2 = federation.machines.values()
@@ -156,8 +155,7 @@ def test_the_commands_that_set_a_machine_up(federation: Federation) -> None:
     assert document(s1, f"setup -server a=10.0.0.1 -output {output}")["Nodes"] == ["a"]
 
 
-@pytest.mark.slow
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_the_commands_for_backups_and_recoveries(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")

@@ -76,7 +76,7 @@ def test_a_typo_is_reported_and_brings_no_token_back_until_a_reload_ends_it(
     assert "not in force" not in " ".join(s1.as_root("status").output.split())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("mistake", "error"),
     [
@@ -108,7 +108,7 @@ def test_a_valid_file_that_cannot_start_is_replaced_even_after_a_reload(
     assert CAUSE not in findings(s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("fault", ["port", "new port", "lock", "network"])
 @starts_from(one_server)
 def test_a_passing_fault_of_the_machine_does_not_put_good_files_out_of_force(
@@ -136,7 +136,7 @@ def test_a_passing_fault_of_the_machine_does_not_put_good_files_out_of_force(
         (s1.data / record.FILE).write_bytes(before)  # The edit is new in each round.
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_broken_file_of_setup_has_no_copy(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -147,7 +147,7 @@ def test_a_broken_file_of_setup_has_no_copy(federation: Federation) -> None:
     assert not s1.ports
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_an_agent_that_is_run_by_hand_fails(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -161,7 +161,7 @@ def test_an_agent_that_is_run_by_hand_fails(
     assert "failed to parse" in result.output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_the_hub_sees_the_finding_of_a_branch_but_no_secret_in_it(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -179,7 +179,7 @@ def test_the_hub_sees_the_finding_of_a_branch_but_no_secret_in_it(federation: Fe
     assert "run `proconsul federation status dc2`" in " ".join(s1.as_root("status").output.split())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("mistake", ['data_dir = "/dev/null/data"', 'bind_addr = "192.0.2.9"'])
 @starts_from(one_server)
 def test_status_observes_the_machine_with_the_settings_in_force(
@@ -194,7 +194,7 @@ def test_status_observes_the_machine_with_the_settings_in_force(
     assert faulty - {"Datacenter"} == {"Configuration"}, report
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_machine_that_runs_with_the_copy_follows_its_new_address(federation: Federation) -> None:
     s1, c1 = federation.machines.values()
@@ -205,7 +205,7 @@ def test_a_machine_that_runs_with_the_copy_follows_its_new_address(federation: F
     federation.until(lambda: s1.get("/v1/catalog/node/c1")["Node"]["Address"] == c1.address, 90)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_typo_in_an_own_file_of_a_service_keeps_that_service_and_the_added_ones(
     federation: Federation,

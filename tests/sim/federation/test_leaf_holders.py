@@ -45,7 +45,7 @@ def test_a_machine_is_admitted_from_its_leaf_until_its_revocation(federation: Fe
     assert "c1" not in [holder.node for holder in holders]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_an_admission_outlasts_restarts_and_ends_with_the_leaf(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -63,7 +63,7 @@ def test_an_admission_outlasts_restarts_and_ends_with_the_leaf(federation: Feder
     assert not is_admitted(c1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_a_new_leaf_restores_an_admission_and_a_sidecar_needs_none(federation: Federation) -> None:
     s1 = federation["s1"]

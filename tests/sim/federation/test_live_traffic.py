@@ -13,7 +13,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 def add_caller(machine: Machine) -> CountingEnvoy:

@@ -44,7 +44,7 @@ def delete(machine: Machine, secret: str) -> None:
     machine.run(f"acl token delete -id {machine.get('/v1/acl/token/self', secret)['AccessorID']}")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -94,7 +94,7 @@ def test_a_secondary_keeps_the_tokens_that_a_restored_primary_has_lost(
     assert not [line for line in federation.journal.lines[since:] if "acl: deleted rows" in line]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_file", [True, False])
 @starts_from(one_server)
 def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_policy(
@@ -115,7 +115,7 @@ def test_a_gateway_that_was_off_during_a_restore_regains_its_tokens_and_their_po
     assert gateway.dig("s1.node.consul") == [s1.address]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_machine_regains_the_tokens_that_a_forced_promotion_has_lost(
     federation: Federation,
@@ -194,7 +194,7 @@ def test_no_restore_reopens_an_invitation(federation: Federation) -> None:
     )
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_server_does_not_keep_watching_its_tokens_in_a_deposed_primary(
     federation: Federation,

@@ -61,7 +61,7 @@ def test_a_revoked_gateway_loses_its_tokens_and_its_traffic_and_no_restore_undoe
     assert states(t1) == ["dc1/c1 active", "dc1/s1 active", "dc2/gw2 revoked", "dc2/t1 active"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_a_secondary_revokes_without_the_primary_which_follows_later(
     federation: Federation,
@@ -91,7 +91,7 @@ def test_a_secondary_revokes_without_the_primary_which_follows_later(
     assert states(s1)[:2] == ["dc1/c1 revoked", "dc1/c1 active"]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("operator", ["s1", "gw2"])
 @starts_from(only_primary)
 def test_the_leader_of_two_servers_is_revoked_without_losing_the_quorum(

@@ -41,7 +41,7 @@ def test_a_contact_needs_permission_to_read_the_node(federation: Federation) -> 
     federation.until(lambda: contacts(client, secret) == expected)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_the_last_contact_follows_a_failure_a_return_and_an_outage(federation: Federation) -> None:
     client = federation["c1"]

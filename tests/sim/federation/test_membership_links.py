@@ -95,7 +95,7 @@ def test_a_revocation_closes_an_idle_connection_and_ends_the_pushes(federation: 
     assert SECOND.id not in record_of(t1).revocations
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_the_heartbeats_of_a_branch_count_towards_its_rate(federation: Federation) -> None:
     t1 = federation["t1"]
@@ -114,7 +114,7 @@ def test_the_heartbeats_of_a_branch_count_towards_its_rate(federation: Federatio
         t1.wait(flood(), unit="agent")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_an_enrolment_sends_only_its_own_rows(federation: Federation) -> None:
     list_machines(federation["s1"], 50)
@@ -126,7 +126,7 @@ def test_an_enrolment_sends_only_its_own_rows(federation: Federation) -> None:
     assert costs.record_bytes.total() < 3000
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_spokes_cost_one_exchange_for_an_enrolment_and_little_while_idle(
     federation: Federation,
@@ -139,7 +139,7 @@ def test_spokes_cost_one_exchange_for_an_enrolment_and_little_while_idle(
     assert 0 < idle.record_bytes["s5"] < 300
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_revocations_reach_all_spokes_while_the_servers_of_the_hub_are_down(
     federation: Federation,
@@ -153,7 +153,7 @@ def test_revocations_reach_all_spokes_while_the_servers_of_the_hub_are_down(
     federation.until(lambda: all(SECOND.id in record_of(spoke).revocations for spoke in spokes), 3)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_a_site_that_is_off_is_rarely_dialled_and_delays_nothing(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -174,7 +174,7 @@ def test_a_site_that_is_off_is_rarely_dialled_and_delays_nothing(federation: Fed
     assert FIRST.id in record_of(ship).revocations
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_partner_that_does_not_stay_gets_a_connection_for_each_exchange(
     federation: Federation, monkeypatch: pytest.MonkeyPatch

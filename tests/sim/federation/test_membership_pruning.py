@@ -71,8 +71,8 @@ def test_no_restore_brings_a_pruned_machine_back(federation: Federation) -> None
 @pytest.mark.parametrize(
     "event",
     [
-        pytest.param("promotion", marks=pytest.mark.slow),
-        pytest.param("rotation", marks=pytest.mark.extended),
+        pytest.param("promotion", marks=pytest.mark.ci),
+        pytest.param("rotation", marks=pytest.mark.nightly),
     ],
 )
 @starts_from(clients_in_both)
@@ -96,7 +96,7 @@ def test_a_site_that_never_saw_the_revocation_returns(federation: Federation, ev
         _assert_shut_out(thief, server)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(clients_in_both)
 def test_a_disk_from_before_a_pruning_and_a_rotation_is_readmitted(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -111,7 +111,7 @@ def test_a_disk_from_before_a_pruning_and_a_rotation_is_readmitted(federation: F
     _assert_shut_out(thief, t1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(clients_in_both)
 def test_the_primary_prunes_a_removed_datacenter(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -125,7 +125,7 @@ def test_the_primary_prunes_a_removed_datacenter(federation: Federation) -> None
     _assert_shut_out(thief, s1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_servers_and_client)
 def test_a_client_that_was_off_learns_of_a_pruned_server(federation: Federation) -> None:
     *servers, c1 = federation.of("dc1")
@@ -143,7 +143,7 @@ def test_a_client_that_was_off_learns_of_a_pruned_server(federation: Federation)
     federation.until(leader.status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_prunes_and_brings_tombstones_back_to_a_lost_hub(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -180,7 +180,7 @@ def test_a_branch_prunes_and_brings_tombstones_back_to_a_lost_hub(federation: Fe
     _assert_shut_out(thief, s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_an_autoscaled_machine_that_vanishes_is_retired(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -198,7 +198,7 @@ def test_an_autoscaled_machine_that_vanishes_is_retired(federation: Federation) 
     federation.join(federation.machine("dc1", "c2", "client"), invitation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers_and_client)
 def test_a_server_that_prunes_itself_loses_the_signer(federation: Federation) -> None:
     *servers, _ = federation.of("dc1")

@@ -19,7 +19,7 @@ from tests.support.simulation.federation import Federation
 PROXIES = 50
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_only_a_change_of_the_anchors_wakes_their_queries(federation: Federation) -> None:
     s1 = federation["s1"]

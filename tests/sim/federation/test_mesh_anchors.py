@@ -78,7 +78,7 @@ def spare_intermediate(victim: Machine, via: Machine, **claims: Requester) -> Si
     return replace(own, pem=pem, key_pem=key) if pem else None
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_removal_ends_forged_calls_and_spares_local_connections(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -98,7 +98,7 @@ def test_a_removal_ends_forged_calls_and_spares_local_connections(federation: Fe
     assert not any(HeldCall(leaf, db) for leaf in forged)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_no_restore_invitation_or_new_root_lets_a_removed_key_back_in(
     federation: Federation,
@@ -129,7 +129,7 @@ def test_no_restore_invitation_or_new_root_lets_a_removed_key_back_in(
         federation.sleep(RENEWED_S)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("how", ["planned", "forced", "confined"])
 @starts_from(two_datacenters)
 def test_a_former_primarys_root_ends_while_others_still_sign_under_it(
@@ -164,8 +164,8 @@ def test_a_former_primarys_root_ends_while_others_still_sign_under_it(
 @pytest.mark.parametrize(
     "option",
     [
-        pytest.param("", marks=pytest.mark.slow),
-        pytest.param("-keep-connections", marks=pytest.mark.extended),
+        pytest.param("", marks=pytest.mark.ci),
+        pytest.param("-keep-connections", marks=pytest.mark.nightly),
     ],
 )
 @starts_from(clients_in_both)
@@ -197,7 +197,7 @@ def test_a_revocation_ends_the_calls_of_one_machine_everywhere(
     assert c1.get("/v1/agent/connect/ca/anchors")["Cutoffs"] == (0 if option else 1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_the_leaf_of_a_dataplane_does_not_name_its_server(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -212,7 +212,7 @@ def test_the_leaf_of_a_dataplane_does_not_name_its_server(federation: Federation
     assert not names_server(Mock())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("robbed", "rotating", "source"),
     [
@@ -240,7 +240,7 @@ def test_a_new_root_ends_the_signing_key_of_a_revoked_server(
     assert not any(HeldCall(forged, callee, hint) for callee in (db, till))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_and_the_centre_rotate_their_roots_alone(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -279,7 +279,7 @@ def test_a_branch_and_the_centre_rotate_their_roots_alone(federation: Federation
     federation.until(lambda: payments.calls(db))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("where", ["s1", "t1"])
 @starts_from(hub_and_branch)
 def test_a_branch_loses_only_its_own_connections(federation: Federation, where: str) -> None:
@@ -306,7 +306,7 @@ def test_a_branch_loses_only_its_own_connections(federation: Federation, where: 
     assert unrelated
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_confined_datacenter_moves_to_its_own_root_under_calls(federation: Federation) -> None:
     s1 = federation["s1"]

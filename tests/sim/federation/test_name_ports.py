@@ -47,7 +47,7 @@ def test_a_branch_chooses_no_port_at_the_centre(federation: Federation) -> None:
     assert s1.http("GET", "/v1/internal/federation/branches", token="").status == 403
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_one_command_never_gives_two_ports(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -61,7 +61,7 @@ def test_one_command_never_gives_two_ports(federation: Federation) -> None:
     assert offered(t1) == offered(s1) == 8080
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_namesakes_have_one_port_only_if_they_are_shared(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -77,7 +77,7 @@ def test_namesakes_have_one_port_only_if_they_are_shared(federation: Federation)
     assert offered(t1) == offered(s1) == 80
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_deployment_keeps_the_port_of_an_instance_from_an_earlier_release(
     federation: Federation,
@@ -94,7 +94,7 @@ def test_a_deployment_keeps_the_port_of_an_instance_from_an_earlier_release(
     assert offered(t1) == 8080
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(2))
 @starts_from(clients_in_both)
 def test_no_sequence_of_deployments_changes_the_port(federation: Federation, seed: int) -> None:

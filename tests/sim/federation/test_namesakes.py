@@ -75,7 +75,7 @@ def test_a_machine_sets_only_what_concerns_no_other_machine_and_no_operator(
     assert s1.as_root(f"{ADD} -protocol http")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_sites)
 def test_the_calls_for_a_stopped_database_reach_its_namesake_only_if_it_is_shared(
     federation: Federation,
@@ -93,7 +93,7 @@ def test_the_calls_for_a_stopped_database_reach_its_namesake_only_if_it_is_share
     assert web.calls(other, "db")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_sites)
 def test_a_choice_is_required_of_concurrent_commands_and_during_an_outage(
     federation: Federation,
@@ -107,7 +107,7 @@ def test_a_choice_is_required_of_concurrent_commands_and_during_an_outage(
     assert "already a service db" in s1.as_root(ADD).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_sites)
 def test_a_namesake_that_was_registered_by_hand_stays_separate(federation: Federation) -> None:
     s1, t1, u1 = federation.machines.values()
@@ -130,9 +130,9 @@ def test_a_namesake_that_was_registered_by_hand_stays_separate(federation: Feder
     assert failovers(federation) == SHARED
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_sites)
-@pytest.mark.parametrize("choice", [pytest.param("shared", marks=pytest.mark.extended), "separate"])
+@pytest.mark.parametrize("choice", [pytest.param("shared", marks=pytest.mark.nightly), "separate"])
 def test_a_pair_from_an_earlier_build_keeps_its_failover_until_the_choice(
     federation: Federation, choice: str
 ) -> None:
@@ -158,7 +158,7 @@ def test_a_pair_from_an_earlier_build_keeps_its_failover_until_the_choice(
     assert "without a choice" not in s1.status().output + t1.as_root("status").output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_sites)
 def test_no_default_promotion_or_restore_merges_separate_services(federation: Federation) -> None:
     s1, t1, u1 = federation.machines.values()
@@ -180,7 +180,7 @@ def test_no_default_promotion_or_restore_merges_separate_services(federation: Fe
     assert failovers(federation) == SEPARATE
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_sites)
 def test_dns_follows_the_choice_under_a_default_of_nearest(federation: Federation) -> None:
     s1, t1, u1 = federation.machines.values()
@@ -215,7 +215,7 @@ def test_sharing_decides_nothing_for_undecided_datacenters(
     assert choices.undecided(holders) == holders - shared
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_datacenter_chooses_again_after_it_has_removed_the_service(
     federation: Federation,
@@ -251,7 +251,7 @@ def test_neither_a_claim_without_a_token_nor_an_outage_hides_an_instance(
         "by hand",
         "edit",
         "intention",
-        *(pytest.param(user, marks=pytest.mark.slow) for user in ("ingress", "unknown")),
+        *(pytest.param(user, marks=pytest.mark.ci) for user in ("ingress", "unknown")),
     ],
 )
 def test_a_removal_deletes_the_protocol_only_if_nobody_uses_it(

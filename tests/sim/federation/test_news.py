@@ -41,9 +41,9 @@ def primary_of(server: Machine) -> str:
     return server.agent.core.server.config.identity.primary_datacenter
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("moved", ["gw1", "gw2"])
-@pytest.mark.parametrize("is_promoted", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("is_promoted", [False, pytest.param(True, marks=pytest.mark.nightly)])
 def test_a_denial_arrives_after_the_only_gateway_has_moved(
     federation: Federation, moved: str, is_promoted: bool
 ) -> None:
@@ -62,7 +62,7 @@ def test_a_denial_arrives_after_the_only_gateway_has_moved(
     federation.until(lambda: not web.calls(api), 15)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_small)
 def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation: Federation,
@@ -79,7 +79,7 @@ def test_a_returning_primary_steps_down_although_its_successor_has_moved(
     federation.until(lambda: s1.status() and s2.status())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_small)
 def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -98,7 +98,7 @@ def test_primary_gateways_joins_two_primaries_that_have_both_moved(federation: F
     federation.until(lambda: s1.status() and s2.status())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_small)
 def test_a_promotion_crosses_a_partition_against_its_direction(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -110,7 +110,7 @@ def test_a_promotion_crosses_a_partition_against_its_direction(federation: Feder
     federation.until(lambda: primary_of(s1) == "dc2", 20)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_small)
 def test_secondaries_find_each_other_again_while_the_primary_is_down(
     federation: Federation,
@@ -122,7 +122,7 @@ def test_secondaries_find_each_other_again_while_the_primary_is_down(
     federation.until(lambda: s2.http("PUT", "/v1/kv/a?dc=dc3"), 60)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(three_small)
 def test_a_third_datacenter_introduces_two_that_have_both_moved(federation: Federation) -> None:
     s1, s2, _ = federation.machines.values()
@@ -132,7 +132,7 @@ def test_a_third_datacenter_introduces_two_that_have_both_moved(federation: Fede
     federation.until(lambda: s1.status() and s2.status())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_small)
 def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: Federation) -> None:
     s1, s2 = federation.machines.values()
@@ -143,7 +143,7 @@ def test_a_move_counts_although_the_one_before_it_had_a_later_time(federation: F
     federation.until(s2.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("years", [1, 200])
 @starts_from(two_small)
 def test_a_datacenter_refutes_wrong_gateways_from_the_future(
@@ -201,7 +201,7 @@ def test_a_client_cannot_exchange_the_record(federation: Federation) -> None:
         c1.wait(greet(c1), unit="agent")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_server_with_a_damaged_file_gets_the_record_back(federation: Federation) -> None:
     _, s2, _ = federation.of("dc1")

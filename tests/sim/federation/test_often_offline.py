@@ -34,7 +34,7 @@ def _signing_key(server: Machine) -> str:
     return next(root["SigningKeyID"] for root in server.get(ROOTS)["Roots"] if root["Active"])
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("absence", ["off", "suspended", "unlinked"])
 @pytest.mark.parametrize("kind", ["branch", "member"])
 @starts_from(two_datacenters)
@@ -82,7 +82,7 @@ def test_a_ship_returns_after_all_keys_and_the_primary_have_changed(
     federation.until(lambda: not office.calls(bridge), 30)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -105,7 +105,7 @@ def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: F
     federation.until(t1.status)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", ["federation remove dc2", "machines revoke -force dc2/t1"])
 @starts_from(two_datacenters)
 def test_a_ship_that_was_shut_out_while_skipped_cannot_return(
@@ -125,7 +125,7 @@ def test_a_ship_that_was_shut_out_while_skipped_cannot_return(
     assert key not in t1.run("keyring -list -local-only")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_running_machine_and_its_gateway_follow_a_new_address(federation: Federation) -> None:
     s1, t1 = federation.machines.values()

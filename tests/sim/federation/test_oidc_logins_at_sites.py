@@ -110,7 +110,7 @@ def test_a_token_from_a_secondary_works_there_immediately(
     assert client.http("POST", LOGOUT, token=secret)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers_and_client)
 def test_a_new_leader_finishes_a_sign_in(federation: Federation, provider: Provider) -> None:
     leader = federation.leader("dc1")

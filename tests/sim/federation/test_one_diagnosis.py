@@ -19,7 +19,7 @@ from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 from tests.support.status_json import route_in
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 NOWHERE = "203.0.113.9"
 
@@ -193,7 +193,7 @@ def test_a_gateway_is_ready_only_once_another_datacenter_reaches_it(
 
 
 @starts_from(web_calls_api_in_the_primary)
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["s1", "t1"])
 def test_the_earlier_address_of_a_gateway_does_not_make_it_ready(
     federation: Federation, name: str

@@ -12,7 +12,7 @@ from tests.support.simulation.many_sites import mean_usage
 from tests.support.simulation.shared_keys import findings_at
 from tests.support.simulation.wan_meter import WanMeter
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 SETTLE_S = 60
 """After this time, the views must have noticed a fault or its end."""
@@ -112,7 +112,6 @@ def test_a_box_in_the_post_is_not_listed_as_a_branch(federation: Federation) -> 
         assert "spokes: none; branches: dc2, dc3\n" in federation["s1"].run(command)
 
 
-@pytest.mark.slow
 @starts_from(hub_with_two_shops)
 def test_alerts_follow_the_clock_of_the_hub_itself(federation: Federation) -> None:
     def is_alerted() -> bool:

@@ -11,7 +11,7 @@ from tests.support.simulation.administration import verdict_of_setup
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.network import Nat
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 
 def _wait_until_whole(federation: Federation) -> None:

@@ -44,7 +44,7 @@ def token_with(server: Machine, name: str, rules: str, *, is_local: bool = False
     return str(server.put("/v1/acl/token", token)["SecretID"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_broken_peering_in_a_secondary_is_seen_from_the_primary(
     federation: Federation, servers: list[Machine]
@@ -67,7 +67,7 @@ def test_a_broken_peering_in_a_secondary_is_seen_from_the_primary(
     assert [row["Name"] for row in matrix["Datacenters"] if row["HasPeers"]] == ["dc2"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_the_status_is_not_green_if_the_peerings_of_a_secondary_were_not_checked(
     servers: list[Machine],
@@ -135,7 +135,7 @@ def test_an_intention_for_a_peer_is_changed_from_a_secondary_beside_the_local_on
     assert sources() == [("", "web", "allow")]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_services_add_warns_of_a_mistyped_peer_without_a_token_that_reads_peerings(
     federation: Federation,

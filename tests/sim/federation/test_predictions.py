@@ -104,7 +104,7 @@ def stop(federation: Federation, loss: str) -> None:
                 machine.power_off()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "loss",
     [
@@ -112,7 +112,7 @@ def stop(federation: Federation, loss: str) -> None:
         "-gateway=dc1/s1 -machine=dc1/g1",
         "-gateway=dc3/u1",
         "-server=dc1/s1",
-        *(pytest.param(loss, marks=pytest.mark.extended) for loss in FURTHER_LOSSES),
+        *(pytest.param(loss, marks=pytest.mark.nightly) for loss in FURTHER_LOSSES),
     ],
 )
 @starts_from(hub_with_shops)

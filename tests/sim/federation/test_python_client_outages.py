@@ -131,7 +131,7 @@ RECIPES: dict[str, Recipe] = {
 }
 IN_CI = {("election", "leaves"), ("timeout", "hangs"), ("registration", "absent")}
 CASES = [
-    pytest.param(*case, marks=pytest.mark.slow if case in IN_CI else pytest.mark.extended)
+    pytest.param(*case, marks=pytest.mark.ci if case in IN_CI else pytest.mark.nightly)
     for case in ((recipe, fault) for recipe in RECIPES for fault in OUTAGES_S)
 ]
 

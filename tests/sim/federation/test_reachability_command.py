@@ -33,7 +33,7 @@ def test_a_branch_declares_nothing(federation: Federation) -> None:
     t1.run("federation invite -role client dc2", token=administrator(t1))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_mistake_changes_nothing_and_names_its_remedy(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -52,7 +52,7 @@ def voters(server: Machine) -> set[str]:
     return {peer["Node"] for peer in peers if peer["Voter"]}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(with_replica)
 def test_stale_reads_dns_views_and_proxies_use_the_replica(federation: Federation) -> None:
     s1, _, c1 = federation.of("dc1")
@@ -73,7 +73,7 @@ def test_stale_reads_dns_views_and_proxies_use_the_replica(federation: Federatio
     assert {row.node for row in server_of(s1).ready_servers() if row.offers_reads} == {"r1"}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(with_replica)
 def test_a_replica_is_shown_as_one_and_cannot_lead(federation: Federation) -> None:
     s1, r1, _ = federation.of("dc1")
@@ -89,10 +89,10 @@ def test_a_replica_is_shown_as_one_and_cannot_lead(federation: Federation) -> No
     assert federation.until(lambda: reader(federation["c1"])) == "r1"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fault",
-    ["cut off", *(pytest.param(name, marks=pytest.mark.extended) for name in ("dead", "lagging"))],
+    ["cut off", *(pytest.param(name, marks=pytest.mark.nightly) for name in ("dead", "lagging"))],
 )
 @starts_from(with_replica)
 def test_clients_leave_a_faulty_replica_and_return(federation: Federation, fault: str) -> None:
@@ -126,7 +126,7 @@ def test_clients_leave_a_faulty_replica_and_return(federation: Federation, fault
     assert voters(s1) == {"s1"}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(with_replica)
 def test_a_read_that_times_out_at_a_replica_succeeds_at_a_voter(federation: Federation) -> None:
     c1 = federation["c1"]
@@ -145,7 +145,7 @@ def test_a_read_that_times_out_at_a_replica_succeeds_at_a_voter(federation: Fede
         assert reader(c1) == "s1"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(with_replica)
 def test_a_revoked_replica_that_keeps_its_offer_gets_no_reads(federation: Federation) -> None:
     s1, _, c1 = federation.of("dc1")
@@ -158,7 +158,7 @@ def test_a_revoked_replica_that_keeps_its_offer_gets_no_reads(federation: Federa
     assert router.read_replica() is None
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(with_replica)
 def test_a_replica_keeps_its_clients_during_a_long_election(federation: Federation) -> None:
     s1, r1, c1 = federation.of("dc1")
@@ -172,7 +172,7 @@ def test_a_replica_keeps_its_clients_during_a_long_election(federation: Federati
         assert c1.agent.core.router.read_replica()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(with_replica)
 def test_the_last_voter_becomes_a_replica_only_once_it_has_a_successor(
     federation: Federation,
@@ -189,7 +189,7 @@ def test_the_last_voter_becomes_a_replica_only_once_it_has_a_successor(
     assert r1.get("/v1/kv/a?raw&consistent") == 1
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(with_replica)
 def test_a_datacenter_can_be_recovered_from_its_replica(federation: Federation) -> None:
     s1, r1, _ = federation.of("dc1")
@@ -204,7 +204,7 @@ def test_a_datacenter_can_be_recovered_from_its_replica(federation: Federation) 
     assert s1.get("/v1/kv/a?raw") == 1
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_replica_cannot_begin_a_datacenter(federation: Federation) -> None:
     assert "leave -read-replica out" in Machine(federation, "r0", "dc1", "replica").set_up().output
     federation.add_datacenter("dc1", s1="server,gateway")

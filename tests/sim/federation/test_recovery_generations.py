@@ -50,9 +50,9 @@ def has_set_aside(server: Machine) -> bool:
 @pytest.mark.parametrize(
     ("name", "has_snapshot"),
     [
-        pytest.param("dc2", False, marks=pytest.mark.slow),
-        pytest.param("dc2", True, marks=pytest.mark.extended),
-        pytest.param("dc1", True, marks=pytest.mark.extended),
+        pytest.param("dc2", False, marks=pytest.mark.ci),
+        pytest.param("dc2", True, marks=pytest.mark.nightly),
+        pytest.param("dc1", True, marks=pytest.mark.nightly),
     ],
 )
 @starts_from(two_datacenters)
@@ -93,7 +93,7 @@ def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
     assert federation.until(lambda: old.get("/v1/kv/later?raw&stale")) == 1
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
     federation: Federation,
@@ -123,7 +123,7 @@ def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(
     federation.until(lambda: all(map(has_set_aside, old)), 60)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("recovery", ["snapshot", "bootstrap-once", "peers.json"])
 @starts_from(two_datacenters)
 def test_a_recovery_follows_a_generation_from_the_future(
@@ -203,7 +203,7 @@ def test_a_restore_ignores_the_generation_of_a_rehearsal(federation: Federation)
     assert s1.put("/v1/kv/later", b"1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_alone", [False, True])
 @starts_from(two_datacenters)
 def test_an_image_from_before_an_empty_start_supersedes_nothing(
@@ -232,7 +232,7 @@ def test_an_image_from_before_an_empty_start_supersedes_nothing(
     assert not has_set_aside(t2)
 
 
-@pytest.mark.parametrize("has_record", [pytest.param(True, marks=pytest.mark.extended), False])
+@pytest.mark.parametrize("has_record", [pytest.param(True, marks=pytest.mark.nightly), False])
 @starts_from(three_servers)
 def test_bootstrap_once_supersedes_no_server_that_responds(
     federation: Federation, has_record: bool
@@ -250,13 +250,13 @@ def test_bootstrap_once_supersedes_no_server_that_responds(
     assert not (s3.data / "bootstrap-once").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("before", "after"),
     [
         ("server", "client"),
-        pytest.param("client", "server", marks=pytest.mark.extended),
-        pytest.param("client", "gateway", marks=pytest.mark.extended),
+        pytest.param("client", "server", marks=pytest.mark.nightly),
+        pytest.param("client", "gateway", marks=pytest.mark.nightly),
     ],
 )
 @starts_from(only_primary)
@@ -302,7 +302,7 @@ def test_only_a_recovered_primary_removes_an_unknown_datacenter_without_force(
     assert "second cluster" in s1.try_run("federation invite dc3").output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_lost_server_that_was_revoked_acknowledges_no_write_after_its_return(
     federation: Federation,

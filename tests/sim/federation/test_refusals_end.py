@@ -18,8 +18,8 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("datacenter", ["dc1", pytest.param("dc2", marks=pytest.mark.extended)])
+@pytest.mark.ci
+@pytest.mark.parametrize("datacenter", ["dc1", pytest.param("dc2", marks=pytest.mark.nightly)])
 @starts_from(two_datacenters)
 def test_a_server_that_has_left_is_a_warning_and_may_return(
     federation: Federation, datacenter: str
@@ -43,7 +43,7 @@ def test_a_server_that_has_left_is_a_warning_and_may_return(
     assert "machine-left" not in federation.until(new.status).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_server_that_returns_and_crashes_stays_critical(federation: Federation) -> None:
     s1, _, s3 = federation.servers("dc1")
@@ -86,7 +86,7 @@ def test_a_sole_server_that_restarts_on_a_full_disk_serves_reads(federation: Fed
     restart_on_full_disk(federation["s1"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 @starts_from(clients_in_both)
 def test_a_site_that_restarts_on_full_disks_serves_reads(
@@ -95,7 +95,7 @@ def test_a_site_that_restarts_on_full_disks_serves_reads(
     restart_on_full_disk(*federation.of(datacenter))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_gateway_starts_on_a_full_disk(federation: Federation) -> None:
     server = federation.server("dc2")
@@ -106,7 +106,7 @@ def test_a_gateway_starts_on_a_full_disk(federation: Federation) -> None:
     assert federation.until(lambda: federation.server("dc1").get("/v1/kv/kept?raw&dc=dc2"), 60)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_server_starts_without_space_for_its_pid_file(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -117,7 +117,7 @@ def test_a_server_starts_without_space_for_its_pid_file(federation: Federation) 
     assert "pid_file: starting without" in federation.journal.summary()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("reboots", [False, True])
 @starts_from(clients_in_both)
 def test_a_token_works_everywhere_again_once_the_clock_is_corrected(
@@ -142,7 +142,7 @@ def test_a_token_works_everywhere_again_once_the_clock_is_corrected(
     federation.until(lambda: statuses() == {200}, 60)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_moved_directory_votes_while_another_server_is_down(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")
@@ -168,8 +168,8 @@ def write_peers(server: Machine, listed: list[Machine]) -> None:
 @pytest.mark.parametrize(
     "situation",
     [
-        pytest.param("healthy", marks=pytest.mark.slow),
-        pytest.param("third is off", marks=pytest.mark.slow),
+        pytest.param("healthy", marks=pytest.mark.ci),
+        pytest.param("third is off", marks=pytest.mark.ci),
         "cut off",
     ],
 )
@@ -195,7 +195,7 @@ def test_a_follower_with_a_peers_file_of_all_three_rejoins(
     assert (follower.data / "raft/peers.json.refused").exists() == (situation != "cut off")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_an_empty_server_with_a_peers_file_joins_the_recovery(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")
@@ -213,7 +213,7 @@ def test_an_empty_server_with_a_peers_file_joins_the_recovery(federation: Federa
     assert federation.until(lambda: s2.get("/v1/kv/kept?raw&consistent"), 60) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_retired_directory_starts_only_as_a_new_generation(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -10,7 +10,7 @@ from tests.sim.federation.layouts import server_and_client, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 
 @starts_from(server_and_client)

@@ -14,7 +14,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 SWITCH_S = 12
 

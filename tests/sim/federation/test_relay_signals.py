@@ -9,7 +9,7 @@ from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService, Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BOTH = "server,gateway"
 ACCIDENT_S = 15
@@ -66,7 +66,7 @@ def test_a_spoke_leaves_and_blames_a_first_relay_that_has_lost_the_destination(
     assert "the gateways of dc2 get no answer" not in status
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("options", ["-branch", "-branch -outbound-only"])
 @starts_from(two_relays)
 def test_a_branch_leaves_such_a_relay_for_another_branch(
@@ -80,7 +80,7 @@ def test_a_branch_leaves_such_a_relay_for_another_branch(
 @pytest.mark.parametrize("link", [("dc3", "dc1"), ("dc1", "dc4")], ids="-".join)
 @pytest.mark.parametrize(
     ("has_agents", "within_s"),
-    [(True, ACCIDENT_S), pytest.param(False, 60, marks=pytest.mark.extended)],
+    [(True, ACCIDENT_S), pytest.param(False, 60, marks=pytest.mark.nightly)],
 )
 @starts_from(two_spokes)
 def test_calls_get_around_a_link_on_either_side_of_the_first_relay(

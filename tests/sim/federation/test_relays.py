@@ -13,7 +13,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BOTH = "server,gateway"
 
@@ -31,7 +31,7 @@ def hub(federation: Federation) -> list[Machine]:
     return list(federation.machines.values())
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_spokes_call_each_other_through_the_hub(federation: Federation, hub: list[Machine]) -> None:
     a1, b1, c1 = hub
@@ -49,7 +49,7 @@ def _all_have(federation: Federation, relays: str, spokes: str) -> bool:
     return federation.is_connected()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: Federation) -> None:
     (a1,) = federation.add_datacenter("dc1", a1=BOTH)
     snapshot = federation.snapshot("dc1")
@@ -63,7 +63,7 @@ def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: F
     federation.until(lambda: _all_have(federation, "dc1", "dc2 dc3"), 45)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
     federation: Federation, hub: list[Machine]
@@ -82,7 +82,7 @@ def test_spokes_follow_a_moved_gateway_of_the_relay_and_of_a_spoke(
         assert federation.is_connected()
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     federation: Federation, hub: list[Machine]
@@ -93,7 +93,7 @@ def test_a_spoke_becomes_the_primary_and_invites_through_the_relay(
     assert _all_have(federation, "dc1", "dc2 dc3 dc4")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_a_forced_promotion_says_how_to_replace_the_only_relay(
     federation: Federation, hub: list[Machine]
@@ -124,7 +124,7 @@ def test_the_successor_of_a_removed_relay_is_no_relay(
     federation.until(lambda: _all_have(federation, "", ""), 30)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(hub_and_spokes)
 def test_a_spoke_that_is_set_up_from_a_snapshot_asks_the_others_through_the_relay(
     federation: Federation, hub: list[Machine]

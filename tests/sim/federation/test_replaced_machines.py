@@ -122,8 +122,8 @@ def test_a_shop_gets_its_services_back_but_no_withdrawn_name(federation: Federat
     assert list(definitions(t1)) == ["service-till.json"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("site", ["", pytest.param("-often-offline", marks=pytest.mark.extended)])
+@pytest.mark.ci
+@pytest.mark.parametrize("site", ["", pytest.param("-often-offline", marks=pytest.mark.nightly)])
 @starts_from(only_primary)
 def test_a_shop_behind_nat_returns_unattended_with_all_options(
     federation: Federation, site: str
@@ -275,7 +275,7 @@ def test_a_machine_writes_only_its_own_row_and_not_too_often(federation: Federat
         _ = [declare(own(version)) for version in range(6, 40)]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("choice", ["shared", "separate"])
 @pytest.mark.parametrize("name", ["c2", "t1"])
 @starts_from(client_in_secondary)
@@ -301,7 +301,7 @@ def test_a_machine_of_a_full_member_keeps_its_choice(
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_stolen_shop_is_replaced_with_the_services_from_before_its_upgrade(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -323,7 +323,7 @@ def test_a_stolen_shop_is_replaced_with_the_services_from_before_its_upgrade(
     await_row(s1, t1, "till")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_branch_that_is_cut_off_replaces_its_own_client(federation: Federation) -> None:
     t1 = federation["t1"]
@@ -340,7 +340,7 @@ def test_a_branch_that_is_cut_off_replaces_its_own_client(federation: Federation
     assert grants_of(c2) == ["till"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_empty_successors_pass_the_services_on(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -360,7 +360,7 @@ def test_empty_successors_pass_the_services_on(federation: Federation) -> None:
     assert "another machine has replaced c1" in c1.set_up(f"-join {stale}").output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(outbound_sites)
 def test_declarations_outlast_a_restore_and_a_promotion_and_reach_no_other_branch(
     federation: Federation,
@@ -384,7 +384,7 @@ def test_declarations_outlast_a_restore_and_a_promotion_and_reach_no_other_branc
     assert "services add u1" in federation.until(lambda: invite(u1))[1]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_a_primary_that_returns_from_its_snapshot_misses_its_services(
     federation: Federation,

@@ -53,7 +53,7 @@ def take_and_edit_snapshot(server: Machine, *, fixes_checksum: bool) -> Path:
 
 @starts_from(three_servers)
 @pytest.mark.parametrize(
-    "place", [0, pytest.param(1, marks=pytest.mark.slow)], ids=["leader", "follower"]
+    "place", [0, pytest.param(1, marks=pytest.mark.ci)], ids=["leader", "follower"]
 )
 def test_the_server_that_differs_keeps_its_data_and_takes_the_state_of_the_majority(
     federation: Federation, place: int
@@ -72,7 +72,7 @@ def test_the_server_that_differs_keeps_its_data_and_takes_the_state_of_the_major
     assert "in: kvs" in alerts(faulty)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_an_idle_cluster_reports_an_edited_snapshot_until_an_operator_acknowledges_it(
     federation: Federation,
@@ -102,7 +102,7 @@ def test_an_idle_cluster_reports_an_edited_snapshot_until_an_operator_acknowledg
     assert_equal_replicas(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_server_that_differs_again_neither_restarts_nor_serves_nor_votes(
     federation: Federation,
@@ -134,7 +134,7 @@ def test_a_server_that_differs_again_neither_restarts_nor_serves_nor_votes(
     federation.until(lambda: len(set_aside(faulty)) == 3, 10)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 @pytest.mark.parametrize("third", ["down", "differs too"])
 def test_without_a_majority_the_alert_stops_nobody(federation: Federation, third: str) -> None:
@@ -153,7 +153,7 @@ def test_without_a_majority_the_alert_stops_nobody(federation: Federation, third
     assert not any(map(alerts, (leader, faulty)))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_the_digests_of_another_release_are_not_compared(federation: Federation) -> None:
     leader, *newer = with_key(federation)
@@ -166,7 +166,7 @@ def test_the_digests_of_another_release_are_not_compared(federation: Federation)
     assert not alerts(leader)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_restore_and_a_restart_raise_no_alert_and_digests_need_the_key(
     federation: Federation,
@@ -184,7 +184,7 @@ def test_a_restore_and_a_restart_raise_no_alert_and_digests_need_the_key(
 
 
 @starts_from(one_server)
-@pytest.mark.parametrize("fixes_checksum", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("fixes_checksum", [False, pytest.param(True, marks=pytest.mark.ci)])
 def test_a_snapshot_that_changes_on_disk_is_reported_kept_and_replaced(
     federation: Federation, fixes_checksum: bool
 ) -> None:

@@ -32,7 +32,7 @@ def agree_on(server: Machine, *causes: str) -> str:
     return server.status().output.partition("what to do: ")[2].partition("\n")[0]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_cut_link_explains_replication_but_not_a_dead_machine(federation: Federation) -> None:
     _, t1, c2 = federation.machines.values()
@@ -42,7 +42,7 @@ def test_a_cut_link_explains_replication_but_not_a_dead_machine(federation: Fede
     assert "on c2" in agree_on(t1, "machine-silent", "remote-gateway-unreachable")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_gateway_in_maintenance_is_not_to_be_repaired(federation: Federation) -> None:
     _, t1, _ = federation.machines.values()
@@ -52,7 +52,7 @@ def test_a_gateway_in_maintenance_is_not_to_be_repaired(federation: Federation) 
     agree_on(t1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_a_dead_gateway_is_one_cause_on_both_sides(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()

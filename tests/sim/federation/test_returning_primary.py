@@ -50,7 +50,7 @@ def await_leader(federation: Federation, server: Machine) -> None:
         "denial",
         "restore",
         "registration",
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("deletion", "invitation")),
+        *(pytest.param(name, marks=pytest.mark.ci) for name in ("deletion", "invitation")),
     ],
 )
 @starts_from(two_datacenters)
@@ -75,7 +75,7 @@ def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write:
     assert new.http(*request)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_primary_that_was_deposed_by_force_passes_a_denial_on(federation: Federation) -> None:
     old = federation["s1"]
@@ -102,7 +102,7 @@ def test_a_server_that_reaches_nobody_works_and_later_names_the_data_that_may_be
     assert any(kept.name in line and "may be lost" in line for line in federation.journal.lines)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_replaced_servers_that_regain_a_quorum_late_acknowledge_no_write(
     federation: Federation,

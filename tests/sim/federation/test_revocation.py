@@ -95,7 +95,7 @@ def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacen
     assert (after.trust, after.machines) == (before.trust, before.machines)
 
 
-@pytest.mark.parametrize("is_leader", [True, pytest.param(False, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("is_leader", [True, pytest.param(False, marks=pytest.mark.nightly)])
 @starts_from(three_servers_and_client)
 def test_a_revoked_server_gets_nothing_and_serves_nobody(
     federation: Federation, is_leader: bool

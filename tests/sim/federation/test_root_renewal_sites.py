@@ -79,7 +79,7 @@ def test_a_renewal_keeps_invitations_and_an_operators_rotation_voids_them(
     assert s1.run("federation invitations").count("void") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_the_invitations_of_a_branch_outlast_a_renewal(federation: Federation) -> None:
     _age_while_off(federation, DUE_S)
@@ -88,7 +88,7 @@ def test_the_invitations_of_a_branch_outlast_a_renewal(federation: Federation) -
     federation.join(federation.machine("dc2", "c2", "client"), line)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("layout", [two_datacenters, hub_and_branch])
 def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: Layout) -> None:
     layout(federation)
@@ -107,7 +107,7 @@ def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: 
     assert all(before.isdisjoint(roots_of(server)) for server in servers)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_sites_that_run_eight_hours_a_day_rotate_without_a_dead_machine(
     federation: Federation,
@@ -122,7 +122,7 @@ def test_sites_that_run_eight_hours_a_day_rotate_without_a_dead_machine(
     assert before.isdisjoint(roots_of(federation["t1"]))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("phase", ["trust", "reissue", "retire"])
 @starts_from(client_in_secondary)
 def test_a_site_returns_after_four_years_from_each_phase_and_the_hub_resumes(
@@ -146,7 +146,7 @@ def test_a_site_returns_after_four_years_from_each_phase_and_the_hub_resumes(
     assert roots_of(federation["t1"]) == roots_of(s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("command", ["federation remove dc2", "machines revoke -force dc2/t1"])
 @starts_from(hub_and_branch)
 def test_a_site_that_was_shut_out_while_away_returns_by_no_path(
@@ -167,7 +167,7 @@ def test_a_site_that_was_shut_out_while_away_returns_by_no_path(
     assert "revoked" in t1.converge(f"-join {federation.invite('dc2')}").output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", ["-branch", "-full"])
 def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_status(
     federation: Federation, kind: str
@@ -198,7 +198,7 @@ def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_st
     federation.until(s1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_primary_that_has_outlasted_its_roots_follows_the_runbook(federation: Federation) -> None:
     s1, c1 = federation.machines.values()
@@ -210,7 +210,7 @@ def test_a_primary_that_has_outlasted_its_roots_follows_the_runbook(federation: 
     federation.until(lambda: c1.is_ready() and s1.status())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(("wrong", "years"), [("s1", 6), ("t1", 6), ("s1 t1", 11), ("s1 t1", -6)])
 @starts_from(hub_and_branch)
 def test_a_clock_that_is_wrong_for_half_a_day_replaces_no_root_of_the_primary(
@@ -228,7 +228,7 @@ def test_a_clock_that_is_wrong_for_half_a_day_replaces_no_root_of_the_primary(
     assert roots_of(federation["s1"]) == before
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("wrong", ["s1", "t1"])
 @pytest.mark.parametrize("layout", [two_datacenters, hub_and_branch])
 def test_a_server_that_boots_with_a_wrong_clock_rotates_at_most_once_and_keeps_its_calls(
@@ -249,7 +249,7 @@ def test_a_server_that_boots_with_a_wrong_clock_rotates_at_most_once_and_keeps_i
     federation.until(federation["s1"].status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_each_rotation_is_followed_by_a_scheduled_snapshot(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -287,7 +287,7 @@ def test_a_rotation_skips_a_dead_machine_after_three_hours(federation: Federatio
     federation.until(c1.is_ready)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_three_servers_renew_their_roots_while_one_is_off(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,7 +305,7 @@ def test_three_servers_renew_their_roots_while_one_is_off(
     federation.until(lambda: s3.is_ready() and roots_of(s3) == roots_of(s1) and s1.status())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_due_root_waits_until_the_other_member_agrees_on_the_date(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -323,7 +323,7 @@ def test_a_due_root_waits_until_the_other_member_agrees_on_the_date(federation: 
     _renew_all(federation, HOUR_S)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(
     federation: Federation,
@@ -338,7 +338,7 @@ def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(
     assert set(s1.get("/v1/operator/agent-ca")["Roots"]).isdisjoint(renewal["Roots"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_renewal_begins_again_if_its_key_is_lost_with_the_primary(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -356,7 +356,7 @@ def test_a_renewal_begins_again_if_its_key_is_lost_with_the_primary(federation: 
     federation.until(t1.status, 400)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 @starts_from(hub_and_branch)
 def test_a_restore_from_before_a_renewal_keeps_the_new_roots(
@@ -374,7 +374,7 @@ def test_a_restore_from_before_a_renewal_keeps_the_new_roots(
     assert roots_of(server) == renewed
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 @starts_from(hub_and_branch)
 def test_each_view_at_the_hub_warns_of_a_root_that_is_not_renewed(

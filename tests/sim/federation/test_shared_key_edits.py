@@ -180,7 +180,7 @@ class History:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(n, marks=pytest.mark.extended if n else ()) for n in range(8)]
+    "seed", [pytest.param(n, marks=pytest.mark.nightly if n else ()) for n in range(8)]
 )
 @starts_from(hub_and_branch)
 def test_generated_edits_leave_a_site_with_the_keys_of_the_oracle(
@@ -265,14 +265,14 @@ def _write_when_promoted(primary: Machine, values: dict[str, str]) -> None:
         primary.federation.until(partial(primary.put, f"/v1/kv/{key}", value.encode()))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("force", [False, pytest.param(True, marks=pytest.mark.extended)])
+@pytest.mark.ci
+@pytest.mark.parametrize("force", [False, pytest.param(True, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize(
     ("before", "after"),
     [
         (EU, "prices/"),
-        pytest.param("prices/", EU, marks=pytest.mark.extended),
-        pytest.param(EU, EU, marks=pytest.mark.extended),
+        pytest.param("prices/", EU, marks=pytest.mark.nightly),
+        pytest.param(EU, EU, marks=pytest.mark.nightly),
     ],
 )
 @starts_from(two_relays_and_branch)
@@ -298,7 +298,7 @@ def test_a_site_follows_after_it_has_missed_a_promotion_and_an_edit(
         await_keys(machine, {"prices/eu/milk": "2"}, 180)
 
 
-@pytest.mark.parametrize("prefix", ["prices/", pytest.param("prices/eu/m", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("prefix", ["prices/", pytest.param("prices/eu/m", marks=pytest.mark.ci)])
 @starts_from(two_datacenters)
 def test_no_edit_destroys_a_copy_that_the_new_primary_never_had(
     federation: Federation, prefix: str
@@ -317,7 +317,7 @@ def test_no_edit_destroys_a_copy_that_the_new_primary_never_had(
     await_keys(s1, {})
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_relays_and_branch)
 def test_an_edit_does_not_let_an_earlier_overwrite_discard_a_diverged_copy(
     federation: Federation,

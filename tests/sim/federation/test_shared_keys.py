@@ -188,7 +188,7 @@ def test_nothing_is_deleted_without_the_evidence_of_adr_17(federation: Federatio
     await_keys(t1, {}, 10)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_status_names_a_site_that_lags_and_it_catches_up_without_tombstones(
     federation: Federation,
@@ -226,7 +226,7 @@ def test_status_names_a_site_that_lags_and_it_catches_up_without_tombstones(
     assert not findings_at(s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_restore_rewinds_copies_and_one_from_before_the_entry_ends_the_sharing(
     federation: Federation,
@@ -249,7 +249,7 @@ def test_a_restore_rewinds_copies_and_one_from_before_the_entry_ends_the_sharing
     assert (keys_at(s1), keys_at(t1)) == ({}, PRICES)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_relays_and_branch)
 def test_a_planned_promotion_loses_no_acknowledged_write(federation: Federation) -> None:
     s1, t1, u2 = (federation[name] for name in ("s1", "t1", "u2"))
@@ -316,7 +316,7 @@ def test_a_former_primary_holds_a_copy_although_the_entry_omits_it(federation: F
     assert not is_read_only(s1)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize(
     "members",
@@ -343,7 +343,7 @@ def test_each_former_primary_follows_through_a_promotion_and_back(
             share(federation.server(), Datacenters=["dc3"])  # It now omits the next former primary.
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_former_primary_that_is_confined_gets_only_what_an_entry_gives_it(
     federation: Federation,
@@ -370,7 +370,7 @@ def test_promoting_a_site_without_a_copy_suspends_the_sharing(federation: Federa
     assert is_read_only(s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("remedy", ["promote", "import"])
 @starts_from(two_relays_and_branch)
 def test_a_suspended_sharing_resumes_by_its_remedies(federation: Federation, remedy: str) -> None:
@@ -392,14 +392,14 @@ def test_a_suspended_sharing_resumes_by_its_remedies(federation: Federation, rem
     assert not findings_at(federation.server())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("lagging", "is_renewed"),
     [
         ("t1", False),
         ("u1", False),
-        pytest.param("t1", True, marks=pytest.mark.extended),
-        pytest.param("u1", True, marks=pytest.mark.extended),
+        pytest.param("t1", True, marks=pytest.mark.nightly),
+        pytest.param("u1", True, marks=pytest.mark.nightly),
     ],
 )
 @starts_from(two_relays_and_branch)
@@ -432,7 +432,7 @@ def test_a_forced_promotion_deletes_no_key_that_the_new_primary_missed(
         await_keys(machine, latest | {"prices/apple": "5"}, 120)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(two_relays_and_branch)
 def test_a_forced_promotion_loses_a_deletion_that_the_new_primary_missed(
     federation: Federation,
@@ -448,7 +448,7 @@ def test_a_forced_promotion_loses_a_deletion_that_the_new_primary_missed(
     await_keys(u1, PRICES, 120)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_each_server_sees_transactions_whole_during_a_large_transfer(
     federation: Federation,
 ) -> None:
@@ -483,7 +483,7 @@ def _rows(machine: Machine) -> Any:
         return None
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_the_cost_follows_the_change(federation: Federation) -> None:
     spokes = ["dc2", "dc3"]
     with WanMeter(federation.network).installed() as meter:
@@ -509,7 +509,7 @@ def test_a_prefix_beyond_the_limit_is_suspended_until_it_shrinks(federation: Fed
         await_keys(federation["t1"], {"prices/a": "1", "prices/apple": "3"}, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> None:
     t1 = federation["t1"]
@@ -531,7 +531,7 @@ def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> No
     await_keys(t1, PRICES)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_site_that_returns_to_a_downgraded_primary_keeps_local_keys(
     federation: Federation,

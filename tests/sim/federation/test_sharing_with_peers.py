@@ -140,7 +140,7 @@ def test_a_new_peering_does_not_inherit_access_silently(servers: list[Machine]) 
     assert entries(s1) == handwritten
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_only_the_wildcard_of_its_own_cluster_admits_a_caller(servers: list[Machine]) -> None:
     s1, _ = servers

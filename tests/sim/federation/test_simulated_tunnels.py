@@ -13,7 +13,7 @@ from tests.sim.federation.layouts import outbound_sites, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 
 @starts_from(outbound_sites)

@@ -23,7 +23,7 @@ from tests.support.simulation.templates import Layout, Template
 from tests.support.simulation.thief import Thief
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
     federation: Federation,
@@ -43,7 +43,7 @@ def test_a_call_passes_both_gateways_only_while_an_intention_allows_it(
     federation.until(lambda: not web.calls(api), 5)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_a_write_survives_a_power_failure_of_all_servers(federation: Federation) -> None:
     servers = federation.of("dc1")
@@ -55,7 +55,7 @@ def test_a_write_survives_a_power_failure_of_all_servers(federation: Federation)
     assert federation.until(lambda: servers[1].get("/v1/kv/a?raw")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_partition_cuts_only_one_direction(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -67,7 +67,7 @@ def test_a_partition_cuts_only_one_direction(federation: Federation) -> None:
     federation.until(t1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_tls_checks_certificates_by_the_clock_of_the_machine(federation: Federation) -> None:
     _, c1 = federation.of("dc1")
@@ -76,7 +76,7 @@ def test_tls_checks_certificates_by_the_clock_of_the_machine(federation: Federat
     federation.until(lambda: b"not yet valid" in c1.http("GET", "/v1/catalog/nodes").body)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_full_disk_refuses_writes_until_it_has_space(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -123,7 +123,7 @@ def test_an_earlier_disk_has_its_inodes_only_after_a_block_level_copy(
     assert federation.until(lambda: s1.get("/v1/kv/a?raw")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_forks_share_neither_memory_nor_files(templates: Callable[[Layout], Template]) -> None:
     template = templates(server_and_client)
     federation = template.federation
@@ -142,7 +142,7 @@ def test_forks_share_neither_memory_nor_files(templates: Callable[[Layout], Temp
     template.run(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_failure_in_a_fork_fails_the_test(templates: Callable[[Layout], Template]) -> None:
     template = templates(server_and_client)
     s1 = template.federation["s1"]

@@ -95,7 +95,7 @@ def test_a_finding_needs_operator_read_and_names_only_a_readable_service(
         assert (response is not None) == may_ask
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_dead_till_is_seen_at_the_hub_until_it_is_repaired(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -121,7 +121,7 @@ def test_a_dead_till_is_seen_at_the_hub_until_it_is_repaired(federation: Federat
     shows(s1, "dc1 service-missing critical till")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_the_hub_has_the_remedy_for_a_dead_machine_of_a_branch(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -133,8 +133,8 @@ def test_the_hub_has_the_remedy_for_a_dead_machine_of_a_branch(federation: Feder
     assert site["Findings"][0]["Remedy"].startswith("start it")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("pause_s", [0, pytest.param(100, marks=pytest.mark.extended)])
+@pytest.mark.ci
+@pytest.mark.parametrize("pause_s", [0, pytest.param(100, marks=pytest.mark.nightly)])
 @starts_from(two_shops)
 def test_a_shop_that_is_switched_off_gets_the_likely_cause_and_one_step(
     federation: Federation, pause_s: int
@@ -164,7 +164,7 @@ def test_a_shop_that_is_switched_off_gets_the_likely_cause_and_one_step(
     shows(s1, "dc2 service-down critical till c2", timeout_s=120)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_shop_that_still_calls_is_not_taken_to_be_switched_off(federation: Federation) -> None:
     federation["u1"].stop("gateway")
@@ -174,7 +174,7 @@ def test_a_shop_that_still_calls_is_not_taken_to_be_switched_off(federation: Fed
     assert "power" not in output + federation["s1"].try_run("federation status dc3").output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("fault", ["hangs", "is cut off", "is too old"])
 @starts_from(two_shops)
 def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fault: str) -> None:
@@ -218,7 +218,7 @@ def test_an_outdated_agent_is_named_until_it_is_upgraded(federation: Federation)
     shows(s1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_hanging_inspection_does_not_leave_the_last_report_in_force(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -229,7 +229,7 @@ def test_a_hanging_inspection_does_not_leave_the_last_report_in_force(
     shows(s1, "dc1 not-checked unknown", "dc2 not-checked unknown", timeout_s=45)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_failover_is_a_warning_and_a_lost_quorum_is_reported(federation: Federation) -> None:
     s1, t1, c2 = federation.machines.values()
@@ -252,7 +252,7 @@ def test_a_failover_is_a_warning_and_a_lost_quorum_is_reported(federation: Feder
     federation.until(lambda: "dc2 no-leader critical" in scraped(s1))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_the_list_of_machines_says_which_need_a_restart(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -279,7 +279,7 @@ def test_the_list_of_machines_says_which_need_a_restart(
     federation.until(lambda: needs()["u1"] == ["release", "envoy"], 90)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_scraped_hub_costs_an_idle_site_almost_nothing(federation: Federation) -> None:
     names = ["dc2", "dc3"]
 
@@ -301,7 +301,7 @@ def test_a_scraped_hub_costs_an_idle_site_almost_nothing(federation: Federation)
         assert idle_bytes_per_s(is_scraped=True) < alone * 1.03
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_the_hub_promises_the_return_of_a_silent_shop_only_for_four_years(
     federation: Federation,

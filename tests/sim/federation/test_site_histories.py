@@ -26,7 +26,7 @@ HISTORIES = {
 }
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("text", HISTORIES.values(), ids=list(HISTORIES))
 def test_sites_recover(text: str) -> None:
     outcome = play(History.parse(text))
@@ -39,7 +39,7 @@ def test_these_seeds_have_every_kind_of_step_and_each_has_a_budget() -> None:
     assert {*SITE_WEIGHTS, "repair"} == kinds <= OUTAGES_S.keys()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(outbound_sites)
 @pytest.mark.parametrize("violation", ["vote", "dialled", "tunnels", "pruned"])
 def test_each_violation_is_seen(federation: Federation, violation: str) -> None:

@@ -11,7 +11,7 @@ from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.status_json import route_in
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 LIMITS = (
     "federation.status.collector.SLOTS",

@@ -81,7 +81,7 @@ def test_a_forced_restore_says_what_has_lost_its_effect(
     assert f"token/{fixed_id('a')}: AllowedNetworks" in output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_datacenter_from_setup_takes_over_the_snapshot(federation: Federation) -> None:
     server, client = federation.add_datacenter("dc1", new="server", app="client")
     server.run(f"snapshot restore {_file(federation, FEATURE_GATES)}")

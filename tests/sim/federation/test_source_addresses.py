@@ -16,7 +16,7 @@ def only_gateways_cross(federation: Federation) -> None:
     federation.open_to_servers.clear()
 
 
-pytestmark = [pytest.mark.slow, starts_from(only_gateways_cross)]
+pytestmark = [pytest.mark.ci, starts_from(only_gateways_cross)]
 
 
 def until_servers_reach_primary(federation: Federation) -> None:

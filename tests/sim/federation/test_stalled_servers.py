@@ -111,7 +111,7 @@ def test_a_secondary_that_cannot_store_a_deletion_asks_the_primary(federation: F
     federation.until(t1.status)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_stale_reads_go_on_while_the_quorum_is_lost(federation: Federation) -> None:
     *others, last = federation.of("dc1")

@@ -10,7 +10,7 @@ from tests.sim.federation.layouts import only_primary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.nightly
 
 DAY_S = 24 * 3600
 SHOPS = "t1", "u1"

@@ -76,14 +76,14 @@ def check_alone(federation: Federation, name: str) -> None:
     assert_all_green(federation, [fault.site])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", FAULTS)
 @starts_from(four_sites)
 def test_all_views_name_the_fault_until_it_ends(federation: Federation, name: str) -> None:
     check_alone(federation, name)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(four_sites)
 def test_a_wrong_clock_at_the_hub_does_not_hide_a_site_whose_clocks_are_all_wrong(
     federation: Federation,
@@ -97,7 +97,7 @@ def test_a_wrong_clock_at_the_hub_does_not_hide_a_site_whose_clocks_are_all_wron
     }
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("pair", PAIRS, ids=" and ".join)
 @starts_from(four_sites)
 def test_a_fault_does_not_hide_one_at_another_site(

@@ -28,9 +28,9 @@ SYMPTOMS = {
 @pytest.mark.parametrize(
     "history",
     [
-        pytest.param(SHORT, id="short", marks=pytest.mark.extended),
+        pytest.param(SHORT, id="short", marks=pytest.mark.nightly),
         *(
-            pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak)
+            pytest.param(generate(seed), id=str(seed), marks=pytest.mark.nightly)
             for seed in REPLICATION_SEEDS[:5]
         ),
     ],
@@ -42,7 +42,7 @@ def test_sites_have_only_states_that_a_primary_had(history: History) -> None:
     assert all(outcome.counts[name] for name in ("site states", "arrivals", "pending"))
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.parametrize("plant", SYMPTOMS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant: Any) -> None:
     with plant():

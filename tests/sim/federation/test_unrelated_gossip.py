@@ -37,7 +37,7 @@ def test_join_is_refused_between_any_two_agents(federation: Federation) -> None:
     assert_apart(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("role", ["client", "server"])
 @starts_from(two_clusters)
 def test_an_agent_that_joins_both_ends_up_in_one(federation: Federation, role: str) -> None:
@@ -52,7 +52,7 @@ def test_an_agent_that_joins_both_ends_up_in_one(federation: Federation, role: s
     assert all(server.put("/v1/kv/other") for server in servers)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_clusters)
 def test_reused_addresses_do_not_merge_the_pools(federation: Federation) -> None:
     clients = federation["ac"], federation["bc"]
@@ -65,7 +65,7 @@ def test_reused_addresses_do_not_merge_the_pools(federation: Federation) -> None
     assert_apart(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(("count", "pause_s"), [(1, 0), (1, 30), (3, 0), (3, 60)])
 def test_a_surviving_client_follows_a_new_cluster(
     federation: Federation, count: int, pause_s: float

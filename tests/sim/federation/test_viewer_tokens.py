@@ -32,7 +32,7 @@ def test_a_viewer_reads_the_reports_of_all_datacenters_until_the_printed_command
     assert "ACL not found" in federation["s1"].try_run("machines list", token=secret).output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_viewers_outlast_the_primary_and_can_be_added_in_its_successor(
     federation: Federation,

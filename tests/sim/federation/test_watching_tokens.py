@@ -164,7 +164,7 @@ def test_the_watches_of_an_expired_token_are_refused(federation: Federation) -> 
     assert History(federation, 0).play(History.expire_token)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize(
     "_layout",

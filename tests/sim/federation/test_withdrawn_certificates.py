@@ -60,8 +60,8 @@ def test_a_withdrawal_ends_the_calls_of_one_service_on_one_machine(federation: F
     ("where", "owner"),
     [
         ("t1", "t1"),
-        pytest.param("s1", "t1", marks=pytest.mark.extended),
-        pytest.param("s1", "s1", marks=pytest.mark.extended),
+        pytest.param("s1", "t1", marks=pytest.mark.nightly),
+        pytest.param("s1", "s1", marks=pytest.mark.nightly),
     ],
 )
 @starts_from(hub_and_branch)
@@ -131,7 +131,7 @@ def test_a_withdrawal_can_keep_connections_and_an_operators_token_gets_a_new_lea
     assert not held
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(clients_in_both)
 def test_no_restore_reboot_promotion_or_confinement_revives_a_leaf(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -72,7 +72,7 @@ def test_a_disk_that_has_lost_writes_awaits_the_intact_one(
 
 
 @starts_from(three_servers)
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_reverted_disk_defers_to_a_longer_log_that_responds(federation: Federation) -> None:
     s1, s2, s3 = federation.servers("dc1")
     keys = lose_power_after_writes(federation, "reverted")
@@ -95,7 +95,7 @@ def test_committed_entries_that_a_quorum_has_forgotten_are_kept(federation: Fede
 
 
 @starts_from(three_servers)
-@pytest.mark.parametrize("recovery", ["snapshot", pytest.param("peers", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("recovery", ["snapshot", pytest.param("peers", marks=pytest.mark.ci)])
 def test_a_quorum_of_an_earlier_generation_yields(federation: Federation, recovery: str) -> None:
     s1, *old = federation.servers("dc1")
     snapshot = federation.snapshot("dc1")
@@ -119,7 +119,7 @@ def test_a_quorum_of_an_earlier_generation_yields(federation: Federation, recove
 
 
 @starts_from(three_servers)
-@pytest.mark.slow
+@pytest.mark.ci
 def test_servers_that_recover_together_agree_after_a_repeated_attempt(
     federation: Federation,
 ) -> None:
@@ -137,7 +137,7 @@ def test_servers_that_recover_together_agree_after_a_repeated_attempt(
 
 
 @starts_from(one_server)
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("by_block", [False, True])
 def test_a_disk_of_the_once_only_server_does_not_take_over(
     federation: Federation, by_block: bool

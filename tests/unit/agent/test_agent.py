@@ -301,7 +301,7 @@ async def test_reloaded_settings_reach_catalog_and_limits() -> None:
         assert await plain.call(methods.STATUS_LEADER, request)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> None:
     first = _agent("s1")
     second = _agent("c1", server=False)

@@ -68,7 +68,7 @@ async def test_a_job_is_acknowledged_run_and_reported(spec: dict[str, Any]) -> N
     assert store.keys == {"ack": b"", "out/00000": b"one\ntwo\n", "exit": b"3"}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
     store = await run(
         {"Command": f"head -c {OUTPUT_BYTES + 1} /dev/zero; sleep 1.2; echo x", "Wait": 100_000_000}

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     code = "import sys, proconsul.cli.agent.run, proconsul.app.agent; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
@@ -28,7 +28,7 @@ def test_joining_addresses_loads_no_providers() -> None:
     assert {"proconsul.cluster.discovery.cloud", "importlib.metadata"}.isdisjoint(loaded)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_server_starts_without_the_acme_library() -> None:
     code = "import sys, proconsul.app.server; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()

@@ -83,7 +83,7 @@ def examples(text: str) -> Iterator[list[str]]:
                 part.append(word)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
 def test_every_help_has_examples_and_their_options_exist(name: str, capsys: Output) -> None:
     found = list(examples(helped(name, capsys)))
@@ -98,7 +98,7 @@ def test_every_help_has_examples_and_their_options_exist(name: str, capsys: Outp
             )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", [*COMMANDS, *GROUPS])
 def test_nothing_but_the_agent_is_missing_to_every_example(
     name: str, capsys: Output, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -120,7 +120,7 @@ def test_nothing_but_the_agent_is_missing_to_every_example(
         assert status == 0 or "connection refused" in output.err + output.out, (arguments, output)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_mistyped_option_shows_the_usage_in_one_line_and_the_error_last(
     name: str, capsys: Output

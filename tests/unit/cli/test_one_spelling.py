@@ -68,7 +68,7 @@ def _reaches_out_result(function: Callable[..., object], seen: set[object]) -> b
     )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", OWN)
 def test_every_command_of_our_own_gives_json_in_the_same_way(name: str, capsys: Output) -> None:
     found = load_command(name)
@@ -80,7 +80,7 @@ def test_every_command_of_our_own_gives_json_in_the_same_way(name: str, capsys: 
     assert not output.out
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_commands_of_consul_do_not_get_our_flag() -> None:
     theirs = [name for name in COMMANDS if CONSULS.fullmatch(name)]
     assert [name for name in theirs if JSON_FLAG in load_command(name).flags] == []
@@ -194,7 +194,7 @@ def test_old_spellings_are_neither_listed_nor_completed(
     assert not re.findall(r"(?m)^ *(matrix|test|revoke  +Revoke an|-json|-spoke|-no-\w+)", shown)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_remedies_help_and_pages_use_only_the_new_spellings() -> None:
     files = [
         ROOT / "README.md",

@@ -38,7 +38,7 @@ async def read(client: AsyncClient) -> None:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_generated_files_are_current() -> None:
     expected = generate(describe())
     found = {path: path.read_text() for path in existing_files()}
@@ -124,7 +124,7 @@ def test_the_synchronous_client_imports_nothing_heavy() -> None:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_mypy_accepts_the_guide_and_finds_mistakes(tmp_path: Path) -> None:
     """An unused `type: ignore` is an error, so each one proves that its mistake is found."""
     examples = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/how-to/python.md").read_text())

@@ -23,7 +23,7 @@ def test_each_capability_has_a_frozen_schema() -> None:
     assert current().keys() == frozen().keys(), "run python -m tests.unit.compat.stored_schema"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_kind_without_a_new_capability_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     class Quota(ConfigEntry, frozen=True, gc=False):
         max_calls: int = 0

@@ -81,7 +81,7 @@ def instances(datacenter: Datacenter) -> list[catalog.CheckServiceNode]:
     return list(datacenter.call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest()).nodes)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(("here", "role"), UNUSED_ROLES.items())
 def test_only_failed_instances_make_a_call_elsewhere_a_failover(here: str, role: str) -> None:
     deployment = Deployment(here, "passing")
@@ -90,7 +90,7 @@ def test_only_failed_instances_make_a_call_elsewhere_a_failover(here: str, role:
     assert [path.role for path in deployment.mesh.why().paths] == [role, "used"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(("here", "there"), list(product(("", "drained", "failing"), repeat=2)))
 def test_a_call_with_nowhere_to_go_always_has_a_target_to_blame(here: str, there: str) -> None:
     deployment = Deployment(here, there)

@@ -57,7 +57,7 @@ def test_every_divergence_is_held_by_a_test() -> None:
     assert not stale, "entries that docs/reference/divergence.md does not have any more"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_tests_exist() -> None:
     missing = [
         name

@@ -47,7 +47,7 @@ def in_source(pattern: str, *globs: str) -> set[str]:
     return {found for path in paths for found in re.findall(pattern, path.read_text())}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_everything_is_described_and_the_pages_are_current() -> None:
     stale = [path.name for path, content in pages().items() if page(path.stem) != content]
     assert not stale, "run `make references`"

@@ -53,7 +53,7 @@ def test_the_picture_and_the_map_show_the_layers_of_the_import_contract() -> Non
     assert mapped == sorted(mapped, key=boxes.index)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", PAGES)
 def test_links_lead_somewhere(name: str) -> None:
     page = ROOT / name

@@ -155,7 +155,7 @@ def test_the_guard_finds_the_usual_searches(code: str) -> None:
     assert list(searches(code))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_only_decoders_search_the_messages_of_errors() -> None:
     root = Path(proconsul.__file__).parent
     found = {

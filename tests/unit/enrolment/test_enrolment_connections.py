@@ -172,7 +172,7 @@ async def test_an_unreachable_gateway_is_named_with_a_remedy() -> None:
         await enrol(line, applicant("s1", "server"), timeout_s=0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_neither_idle_connections_nor_junk_calls_keep_a_machine_from_enrolling(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -209,7 +209,7 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     assert sorted(held) == sorted(map(token_hash, got.tokens.values()))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: Cluster) -> None:
     second, _ = await cluster.add_server("s2")
     line = await cluster.invite("dc1", "client")
@@ -237,7 +237,7 @@ async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: C
         await enrol(await cluster.invite(), applicant("s1", "server"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_printed_remedy_releases_a_reserved_name(cluster: Cluster) -> None:
     line = await cluster.invite("dc1", "client", uses=2)
     lost = await enrol(line, applicant("web"))
@@ -249,7 +249,7 @@ async def test_the_printed_remedy_releases_a_reserved_name(cluster: Cluster) -> 
     assert not cluster.has_token(lost.tokens["dns"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cluster) -> None:
     with pytest.raises(DomainError, match="no mesh gateway"):
         await cluster.invite("dc2")
@@ -280,7 +280,7 @@ async def test_a_new_datacenter_forms_through_a_gateway_in_any_order(cluster: Cl
         await enrol(line, applicant("s4", "server"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_client_of_a_secondary_needs_only_its_own_servers(cluster: Cluster) -> None:
     await cluster.add_gateway()
     secondary, _ = await cluster.add_server("t1", "dc2")

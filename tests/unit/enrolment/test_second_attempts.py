@@ -54,7 +54,7 @@ async def test_a_machine_that_never_started_is_revoked_with_its_key_and_its_invi
     await enrol(new, applicant("web"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Cluster) -> None:
     await cluster.add_gateway()
     assert not await warning(cluster)

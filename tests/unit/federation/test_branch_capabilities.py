@@ -87,7 +87,7 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
         )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> None:
     writes = [method for method in METHODS.values() if not method.is_read]
     requests = [

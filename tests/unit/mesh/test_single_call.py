@@ -294,7 +294,7 @@ async def test_a_cut_connection_and_unreadable_input_are_errors(mesh: Mesh, tmp_
     assert "is a directory" in await mesh.call(input_path=str(tmp_path))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_input_continues_after_the_service_has_closed_its_side(mesh: Mesh) -> None:
     received = asyncio.Future[bytes]()
 
@@ -332,7 +332,7 @@ async def test_the_input_continues_after_the_service_has_closed_its_side(mesh: M
     assert await received == data
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_command_loads_no_large_library() -> None:
     script = "import sys, proconsul.cli.mesh.dial; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True)

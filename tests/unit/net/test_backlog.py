@@ -57,7 +57,7 @@ async def chunks(reads: list[bytes]) -> list[bytes]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=8), st.integers(1, 700))
 async def test_no_chunk_has_bytes_of_two_tls_records(sizes: list[int], read_bytes: int) -> None:
     records = [b"\x17\x03\x03" + size.to_bytes(2, "big") + bytes(size) for size in sizes]

@@ -100,7 +100,7 @@ async def test_questions_of_many_streams_share_the_time_of_a_loop_iteration() ->
             stream.connection_lost(None)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_stream_is_read_only_as_fast_as_its_questions_are_answered() -> None:
     question = (60_000).to_bytes(2, "big") + bytes(60_000)
 

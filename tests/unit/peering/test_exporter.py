@@ -255,7 +255,7 @@ async def test_our_importer_accepts_all_that_our_exporter_sends(peer: Peer) -> N
     assert other.store.tables.trust_bundles["west"].root_pems == [root("a")]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("count", "fields"),
     [

@@ -309,7 +309,7 @@ _SHAPES: dict[str, Any] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("shape", _SHAPES)
 async def test_the_estimate_of_memory_is_not_below_the_truth(leader: Leader, shape: str) -> None:
     east = await leader.importer()

@@ -114,7 +114,7 @@ async def test_the_stream_returns_after_the_routines_restart_and_after_a_new_tok
         await until(lambda: acceptor.imported)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_dialer_names_each_cause_and_a_new_token_repairs_it() -> None:
     async with peered() as (acceptor, dialer):
         own_roots = [root.root_cert for root in dialer.server.store.connect.roots().value]
@@ -200,7 +200,7 @@ async def test_a_used_token_and_an_unreachable_peer_are_told_apart(
             await dialer.establish(await acceptor.token(f"{LOOPBACK}:{free_port()}"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_resource_of_the_largest_size_passes_in_both_directions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -18,7 +18,7 @@ def _generated(root: Path) -> set[tuple[str, bytes]]:
     return {(str(path.relative_to(root)), path.read_bytes()) for path in paths}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_generated_files_are_current(tmp_path: Path) -> None:
     generate(tmp_path)
     stale = {name for name, _ in _generated(tmp_path) ^ _generated(ROOT)}

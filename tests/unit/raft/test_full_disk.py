@@ -89,7 +89,7 @@ async def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -
     await member.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
     members, disks = await _members(tmp_path, "abc")
     first = await leader_of(members)
@@ -119,7 +119,7 @@ async def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
         await member.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_callers_get_an_error_if_all_disks_are_full(tmp_path: Path) -> None:
     """Not that the lead is being handed over, which is tried, but not all the time."""
     members, disks = await _members(tmp_path, "abc")
@@ -143,7 +143,7 @@ async def test_callers_get_an_error_if_all_disks_are_full(tmp_path: Path) -> Non
         await member.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
     members, disks = await _members(tmp_path, "abc")
     leader = await leader_of(members)

@@ -175,7 +175,7 @@ def test_an_archive_that_exceeds_the_free_space_is_not_written(
         assert read_archive(io.BytesIO(archive(b"x" * 1000)), state).size == 1000
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_trailing_data_is_not_unpacked_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_archive, "_TRAILING_BYTES_MAX", 3 << 20)
     with pytest.raises(ArchiveError, match="4194304 unread uncompressed bytes remain"):
@@ -193,7 +193,7 @@ META = st.dictionaries(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(
     META,
     st.one_of(ODD, st.lists(st.one_of(SERVER, ODD), max_size=3)),

@@ -326,7 +326,7 @@ async def test_unfinished_requests_are_limited_over_all_connections() -> None:
     assert unfinished.total == 0
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connections() -> None:
     entries = tuple(Entry(index, 0, LogType.COMMAND, b"x", b"") for index in range(ENTRIES_MAX))
     flood = encode_request(AppendEntriesRequest(0, b"x:1", entries=entries)) * 4

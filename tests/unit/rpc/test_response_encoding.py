@@ -51,7 +51,7 @@ async def test_names_that_are_not_utf8() -> None:
     assert decode(await encoded(response), kv.IndexedDirEntries) == response
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "response",
     [

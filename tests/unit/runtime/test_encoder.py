@@ -53,7 +53,7 @@ async def test_the_memory_does_not_grow_with_the_number_of_clients() -> None:
     assert world.peak <= 2 * encoder.ENCODING_BYTES_MAX + encoder.SLOTS * 20 * MIB
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [MIB // 2, 3 * MIB])
 @pytest.mark.parametrize("who", [0, "another"])
 async def test_a_moderate_body_does_not_wait_for_huge_ones(size: int, who: Hashable) -> None:

@@ -18,7 +18,7 @@ from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import Missing, until
 from tests.support.certs import TestAuthority
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 PROCONSUL = (sys.executable, "-m", "proconsul")
 PORTS = ("http", "dns", "grpc", "server", "serf_lan", "serf_wan")
@@ -77,7 +77,7 @@ def test_a_development_agent_serves_commands_and_dns(ports: dict[str, int], tmp_
         assert dns.query.udp(query, "127.0.0.1", timeout=30, port=ports["dns"]).answer
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_server_with_tls_keeps_its_data(ports: dict[str, int], tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("agent", ["localhost"])
     ports["https"] = free_port()
@@ -93,7 +93,7 @@ def test_a_server_with_tls_keeps_its_data(ports: dict[str, int], tmp_path: Path)
         assert client.kv.text("colour") == "blue"
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "command",
     ["setup -dry-run", "dev -once", "connect redirect-traffic", "connect envoy -sidecar-for web"],

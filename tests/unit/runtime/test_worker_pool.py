@@ -37,7 +37,7 @@ async def test_an_abandoned_call_counts_until_it_returns() -> None:
                 await asyncio.sleep(0.01)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_loop_ends_without_its_threads() -> None:
     release = threading.Event()
     with pytest.raises(TimeoutError):

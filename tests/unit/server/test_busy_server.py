@@ -34,7 +34,7 @@ def longest_silence_s(followers: list[Server], seconds: float) -> float:
     return longest
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_ten_busy_seconds_cost_neither_leadership_nor_members(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

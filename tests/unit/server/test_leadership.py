@@ -75,7 +75,7 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
     return longest
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("how", ["leave", "aclose"])
 async def test_a_leader_that_stops_hands_over_first(tmp_path: Path, how: str) -> None:
     async with _three_servers(tmp_path) as (leader, others):
@@ -92,7 +92,7 @@ async def test_a_leader_that_stops_hands_over_first(tmp_path: Path, how: str) ->
             assert me not in {s.id for s in new.raft.configuration()[0].servers}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
     """What is asked of the old leader meanwhile is passed on to the new one."""
     async with _three_servers(tmp_path) as (leader, others):
@@ -121,7 +121,7 @@ async def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> 
         await until(lambda: any(server.is_leader for server in others))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_server_that_cannot_establish_leadership_gives_it_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -148,7 +148,7 @@ async def test_without_others_nothing_is_handed_over(tmp_path: Path) -> None:
         assert server.is_leader
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_servers_that_all_leave_do_not_wait_to_be_removed(tmp_path: Path) -> None:
     async with _three_servers(tmp_path, election_s=2.0) as (leader, others):
         leaving = asyncio.gather(*(server.leave() for server in (leader, *others)))

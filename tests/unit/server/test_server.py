@@ -170,7 +170,7 @@ def _gauge(metrics: Metrics, name: str, status: str | None = None) -> float | No
     return next((entry["Value"] for entry in gauges if entry["Name"] == name), None)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_clients_come_fail_and_leave() -> None:
     server = Server(server_config("s1"), Metrics())
     stays = client("c1")
@@ -246,7 +246,7 @@ async def test_the_leaders_loops_survive_refused_writes_and_bugs(
     assert "RuntimeError: bug" in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path) -> None:
     names = ("s1", "s2", "s3")
     servers = [Server(server_config(n, tmp_path / n, bootstrap_expect=3), Metrics()) for n in names]
@@ -290,7 +290,7 @@ async def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path)
         await until(lambda: statuses(new, lost).get("serfHealth") == c.CRITICAL)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_server_that_leaves_is_taken_out_of_raft(tmp_path: Path) -> None:
     names = ("s1", "s2", "s3")
     servers = [Server(server_config(n, tmp_path / n, bootstrap_expect=3), Metrics()) for n in names]
@@ -306,7 +306,7 @@ async def test_a_server_that_leaves_is_taken_out_of_raft(tmp_path: Path) -> None
         await until(lambda: leader.store.catalog.node(name).value is None)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_server_that_returns_under_a_new_name_stays_in_raft(tmp_path: Path) -> None:
     first = Server(server_config("s1", tmp_path / "s1", bootstrap=True), Metrics())
     before = Server(server_config("old", tmp_path / "s2"), Metrics())
@@ -344,7 +344,7 @@ async def test_a_server_that_returns_under_a_new_name_stays_in_raft(tmp_path: Pa
             assert _node_id(first, "new") == node_id
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_server_that_was_cloned_keeps_its_place(tmp_path: Path) -> None:
     first = Server(server_config("s1", tmp_path / "s1", bootstrap=True), Metrics())
     original = Server(server_config("s2", tmp_path / "s2"), Metrics())

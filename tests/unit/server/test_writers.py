@@ -30,7 +30,7 @@ def of_key(verb: str) -> txn.TxnRequest:
     return txn.TxnRequest(ops=[txn.TxnOp(kv=txn.TxnKVOp(verb, kv.DirEntry.of("k")))])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("method", "request_", "limit"),
     [

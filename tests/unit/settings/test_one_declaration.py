@@ -56,7 +56,7 @@ def files_with(pattern: str) -> set[str]:
     return {str(path.relative_to(SOURCE)) for path in paths}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_made_up_setting_works_everywhere_from_one_declaration(tmp_path: Path) -> None:
     settings = shutil.copytree(SOURCE / "settings", tmp_path / "settings")
     (settings / "dns.py").write_text((settings / "dns.py").read_text() + DECLARATION)
@@ -97,7 +97,7 @@ def test_servers_use_the_state_directory_because_dev_mode_has_none() -> None:
     assert files_with(r"context\.config\.data_(dir|path)") == set()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_no_group_is_mistaken_for_its_switch() -> None:
     groups = "acl|agent_ca|audit|auto_config|auto_encrypt|connect|ui"
     assert files_with(rf"\b(if|not|and|or) \(?[\w.]*config\.({groups})[ :)\n]") == set()

@@ -58,7 +58,7 @@ LARGE = {
 }  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", LARGE)
 def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
     data = HEADER + LARGE[name]()
@@ -69,7 +69,7 @@ def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
     Fsm().restore([saved])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(st.binary(max_size=8), st.integers(0, 8))
 def test_a_large_record_is_decoded_like_a_small_one(text: bytes, shift: int) -> None:
     links = [{"ID": "p"}] * 600 + [{"ID": text, "Scope": text}]

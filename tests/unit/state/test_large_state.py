@@ -28,7 +28,7 @@ from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 from tests.support.durations import assert_brief
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 KEYS = 100_000
 

@@ -83,7 +83,7 @@ def test_a_blind_observer_does_not_start(world: World, monkeypatch: pytest.Monke
         world.build()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "statement",
     [

@@ -171,7 +171,7 @@ def _brute_force(ops: list[Operation]) -> bool:
     return False
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=300, deadline=None)
 @given(st.lists(_operation(), max_size=5))
 def test_agrees_with_brute_force(ops: list[Operation]) -> None:

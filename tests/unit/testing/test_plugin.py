@@ -13,7 +13,7 @@ from proconsul.testing.agent import running_agent
 from tests.support.plugin_users import example, run_as_user
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_plugin_registers_itself_and_costs_other_tests_nothing(
     pytester: pytest.Pytester,
 ) -> None:
@@ -35,7 +35,7 @@ def test_the_plugin_registers_itself_and_costs_other_tests_nothing(
     run_as_user(pytester).assert_outcomes(passed=2, failed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("options", [(), ("--disable-plugin-autoload",)])
 def test_a_project_may_still_name_the_worlds_as_a_plugin(
     pytester: pytest.Pytester, options: tuple[str, ...]
@@ -51,7 +51,7 @@ def test_a_project_may_still_name_the_worlds_as_a_plugin(
     run_as_user(pytester, *options).assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_example_passes_in_parallel_whatever_cluster_the_shell_names(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,7 +62,7 @@ def test_the_example_passes_in_parallel_whatever_cluster_the_shell_names(
     run_as_user(pytester, "-n2").assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_failure_shows_the_log_and_leaves_nothing_behind(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("""
         from pathlib import Path
@@ -79,7 +79,7 @@ def test_a_failure_shows_the_log_and_leaves_nothing_behind(pytester: pytest.Pyte
     assert not any(Path(trace).exists() for trace in Path("traces").read_text().splitlines())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_wrong_setting_is_named() -> None:
     with (
         pytest.raises(WorldError, match=r"(?s)has exited.*data_center"),

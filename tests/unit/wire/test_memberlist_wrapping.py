@@ -196,7 +196,7 @@ def work(data: bytes) -> tuple[StreamReader, int]:
     return reader, calls
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_large_view_is_read_in_chunks_while_others_are_served() -> None:
     rows = [
         ml.NodeRow(f"node{i}", b"\x7f\0\0\1", i, random.Random(i).randbytes(300), i,
@@ -208,7 +208,7 @@ def test_a_large_view_is_read_in_chunks_while_others_are_served() -> None:
     assert calls >= len(data) // 8192
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_message_that_expands_to_much_more_than_any_view_is_refused() -> None:
     bomb = wrap_stream(encode_push_pull(False, [], bytes(8 << 20)), compress=True)
     assert len(bomb) < 32 << 10

@@ -36,7 +36,7 @@ def test_a_map_with_its_long_list_may_arrive_byte_by_byte(entries: object) -> No
     assert decoded(msgpack.pack(value) * 2, 1) == [value, value]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(
     sizes=st.lists(st.sampled_from([None, 0, 31, 32, 65_535, 65_536, 1 << 20]), max_size=4),
     chunk_bytes=st.integers(500, 60_000),

@@ -98,7 +98,7 @@ def test_golden_coordinate():
     assert wire.encode_coordinate(vec, error, adjustment, height) == GOLDEN["coordinate"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
@@ -167,7 +167,7 @@ def test_too_many_filters_are_refused():
         decode.decode_query(wire.encode_query(query))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=300, deadline=None)
 @given(st.sampled_from(DECODERS), st.sampled_from(sorted(GOLDEN)), st.data())
 def test_damaged_messages_are_refused_or_read_but_never_crash(decoder, name, data):

@@ -46,7 +46,7 @@ def test_only_the_end_of_much_output_is_kept() -> None:
     assert output == "Captured 10 of 5003 bytes\n...\nxxxxxxxend"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_scripts_that_hang_are_killed_with_their_children(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
     code = (
@@ -158,7 +158,7 @@ async def test_hosts_of_the_engine() -> None:
     assert (status, "create exec failed for container c" in output) == (c.CRITICAL, True)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_an_engine_that_hangs_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """Or the check would stay passing for as long."""
     socket = f"/tmp/proconsul-docker-hangs-{os.getpid()}.sock"

@@ -225,7 +225,7 @@ def test_the_default_address_is_never_a_guess() -> None:
             host.default_address(table)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_an_interrupted_join_is_finished_with_the_same_use(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -241,7 +241,7 @@ async def test_an_interrupted_join_is_finished_with_the_same_use(
     assert CONFIG / "join-key.pem" not in written()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_an_interrupted_change_of_roles_is_finished_with_the_same_use_and_key(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

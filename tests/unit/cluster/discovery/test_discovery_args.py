@@ -106,7 +106,7 @@ _TEXT = st.text(
 ).filter(lambda text: text == text.strip())
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=200, deadline=None)
 @given(st.dictionaries(_TEXT, _TEXT, max_size=5))
 def test_rendered_arguments_read_back(args: dict[str, str]) -> None:

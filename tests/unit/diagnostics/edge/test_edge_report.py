@@ -75,7 +75,7 @@ def order(name: str = "shop", **issuance: str) -> Json:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("entry", "cause"),
     [
@@ -97,7 +97,7 @@ def test_both_commands_name_the_same_fault(site: PublishedSite, entry: Json, cau
     assert site.verdict() == f"fails: {cause}"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("entries", "causes"),
     [

@@ -234,7 +234,7 @@ def test_a_peer_cannot_make_the_agent_dial_its_own_machine(
     assert handshakes == [(address, PEER_ROOT)] * dialed
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("place", ["", ".dc1", ".dc2", ".acme.peer"])
 @pytest.mark.parametrize("port", ["", ":9000"])
 def test_an_upstream_is_found_by_the_spelling_that_added_it(

@@ -280,7 +280,7 @@ def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None
     assert mesh.outcome() == "unknown at destination: missing-rights"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_envoys_types_are_not_loaded() -> None:
     module = "proconsul.diagnostics.explanation.collector"
     code = f"import sys, {module}; assert 'google.protobuf' not in sys.modules"

@@ -12,7 +12,7 @@ from proconsul.domain.api.watches import WatchError, WatchProgress, parse_watch
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("params", "path", "query"),
     [

@@ -24,7 +24,7 @@ for _ in range(500):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_threads_that_decode_a_type_for_the_first_time_do_not_crash_the_process() -> None:
     done = subprocess.run([sys.executable, "-c", RACE], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

@@ -53,7 +53,7 @@ def test_batches_give_the_same_as_one_call(request_: Any) -> None:
     assert encode(found) == encode(decode(data, type(request_))) == data
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("items", [[{}] * 33_000, [[[]] * 1000] * 600], ids=["structs", "lists"])
 def test_requests_that_expand_too_much_are_refused_undecoded(items: list[Any]) -> None:
     with pytest.raises(WireError, match="expands to more than 524288 values"):

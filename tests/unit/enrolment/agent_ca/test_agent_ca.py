@@ -399,7 +399,7 @@ async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: 
         await until(lambda: any(signer.revoked for signer in agents.state().trust.signers))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("phase", list(Phase))
 async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     agents: Agents, phase: Phase

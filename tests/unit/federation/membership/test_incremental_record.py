@@ -37,7 +37,7 @@ from tests.support.listed_machines import leader_with
 BRANCHES = "shop1", "shop2"
 START = Membership.of(Roles(confined=dict.fromkeys(BRANCHES, 0)), UNLISTED_KEYS)
 seeds = pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 12))]
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 12))]
 )
 
 

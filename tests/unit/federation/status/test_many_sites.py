@@ -24,7 +24,7 @@ from tests.support.probe_report_support import wall
 
 pytestmark = pytest.mark.virtual_time
 
-SIZES = [20, pytest.param(200, marks=pytest.mark.extended)]
+SIZES = [20, pytest.param(200, marks=pytest.mark.nightly)]
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ async def matrix_of(sites: ManySites, here: str = HUB) -> Matrix:
         return (await LiveMatrix(sites.client(here), scope.spawn, wall).get(0, 0))[1]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_hundred_dead_sites_neither_delay_nor_fail_the_other_hundred() -> None:
     sites = ManySites(200)
     sites.off = set(sites.names[1::2])
@@ -95,7 +95,7 @@ async def test_a_ship_that_is_there_shows_its_faults() -> None:
     assert roots(await sites.status()) == [("certificate-expired", "certificate/ship-000")]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("total", SIZES)
 @pytest.mark.parametrize(
     ("relays", "here"),
@@ -140,7 +140,7 @@ async def test_a_site_that_only_calls_out_learns_of_the_option() -> None:
     assert "federation site -outbound-only shop-004" in output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_an_open_matrix_asks_four_spokes_a_second() -> None:
     sites = ManySites(100)
     asked = []

@@ -12,7 +12,7 @@ from proconsul.federation.status import packet_size
 BANNER = b"gateway ready\n"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("small", "large", "is_dropping"),
     [

@@ -313,7 +313,7 @@ async def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
         assert "wrong-wan-address" in (await w.row())["Suspects"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAuthority) -> None:
     async with world(authority) as w:
         delays_s = [0, 60]
@@ -355,7 +355,7 @@ async def test_local_gateway_up_but_without_any_route(authority: TestAuthority) 
 
 
 @pytest.mark.usefixtures("quick")
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_local_gateway_hangs(authority: TestAuthority) -> None:
     """Its host accepts connections for it. That is no matter of routes."""
     async with world(authority) as w:
@@ -398,7 +398,7 @@ async def test_remote_gateway_refuses(authority: TestAuthority) -> None:
         assert row["RemoteGateways"][0]["Hop"] == "dial"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.usefixtures("quick")
 async def test_remote_servers_hang(authority: TestAuthority) -> None:
     """Their gateway accepts connections, which then get no response."""
@@ -409,7 +409,7 @@ async def test_remote_servers_hang(authority: TestAuthority) -> None:
         assert "timed out" in row["Reason"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_servers_that_are_known_to_hang_are_not_waited_for_again(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -497,9 +497,9 @@ async def test_no_gateway_at_all(authority: TestAuthority) -> None:
 
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize(
-    "swallows", [False, pytest.param(True, marks=pytest.mark.extended)], ids=["dead", "blackholed"]
+    "swallows", [False, pytest.param(True, marks=pytest.mark.nightly)], ids=["dead", "blackholed"]
 )
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_deregistered(
     authority: TestAuthority, swallows: bool
 ) -> None:
@@ -610,7 +610,7 @@ async def test_replication_in_the_report(authority: TestAuthority) -> None:
         assert as_json(report)["Healthy"] is True
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.usefixtures("quick")
 async def test_everything_silent_still_ends_in_time(authority: TestAuthority) -> None:
     async with world(authority) as w:

@@ -87,7 +87,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.slow if seed > 1 else ()) for seed in range(12)]
+    "seed", [pytest.param(seed, marks=pytest.mark.ci if seed > 1 else ()) for seed in range(12)]
 )
 async def test_a_transfer_ends_at_the_primarys_keys_through_writes_restarts_and_failures(
     seed: int,

@@ -126,7 +126,7 @@ async def change_acls(primary: Datacenter, rng: random.Random, accessors: list[s
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.slow if seed else ()) for seed in range(6)]
+    "seed", [pytest.param(seed, marks=pytest.mark.ci if seed else ()) for seed in range(6)]
 )
 async def test_a_branch_gets_its_view_of_the_acls_and_a_new_tag_only_with_a_new_view(
     seed: int,

@@ -144,7 +144,7 @@ async def test_a_preview_of_a_join_or_of_other_roles_leaves_the_only_use_of_the_
     assert await asyncio.to_thread(main, other) == 1  # The real run has used it up.
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_rebuild_is_previewed(system: FakeSystem, cluster: Cluster, tmp_path: Path) -> None:
     await cluster.invite()
     save(cluster, tmp_path / "last.snap", {})

@@ -125,6 +125,7 @@ def test_the_console_parses_no_english() -> None:
     assert not list(filter(PARSES_ENGLISH.search, lines)), "let the server send this as a field"
 
 
+@pytest.mark.ci
 @pytest.mark.peer
 def test_a_note_that_needs_attention_is_not_green(tmp_path: Path) -> None:
     page = shutil.copytree(PAGE, tmp_path / "page")

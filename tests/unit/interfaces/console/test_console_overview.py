@@ -15,7 +15,7 @@ import pytest
 from proconsul.interfaces.console.files import PAGE
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 Evaluate = Callable[[str, object], Any]
 
 BROWSER = """

@@ -65,7 +65,7 @@ def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
     assert len(limited("web.service.consul", "SRV", tcp=True).rr) == 20
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("edns", [512, 600, 1232, 4096])
 def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
@@ -82,7 +82,7 @@ def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
             assert len(data) > edns - 100
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("meta", [None, {"rack": "7"}])
 @pytest.mark.parametrize("count", [2, 4, 12, 60])
 def test_kept_srv_answers_are_cut_as_new_ones_are(count: int, meta: dict[str, str] | None) -> None:
@@ -242,7 +242,7 @@ def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch)
     assert [method for method, _ in agent.calls].count(methods.CATALOG_NODE_SERVICES) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_largest_answers_fit_into_a_datagram() -> None:
     lookup = DnsHarness(FakeAgent(web=fleet(4500)))
     for kind in ("A", "SRV"):

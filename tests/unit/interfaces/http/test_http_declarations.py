@@ -97,7 +97,7 @@ def test_handlers_read_only_declared_parameters() -> None:
     }  # those of all routes, and an old spelling
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_components_are_valid_schemas_and_example_bodies_conform_to_them() -> None:
     jsonschema_rs.meta.validate({"$defs": closed_description()["components"]["schemas"]})
     for operation in OPERATIONS:
@@ -174,7 +174,7 @@ async def test_the_description_is_built_once_and_not_on_the_event_loop(
     assert threads[0] is not threading.current_thread()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_building_the_routes_imports_no_deferred_module() -> None:
     code = "import sys, proconsul.interfaces.http.routes as all; all.routes(); print(*sys.modules)"
     loaded = set(subprocess.check_output([sys.executable, "-c", code], text=True).split())

@@ -62,7 +62,7 @@ WRITES = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(("method", "path"), WRITES)
 def test_every_endpoint_survives_a_long_body(method: str, path: str) -> None:
     target = f"{path}?source=a&destination=b"
@@ -101,7 +101,7 @@ NESTED = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", NESTED)
 def test_long_lists_and_maps_within_a_body_crash_no_handler(name: str) -> None:
     assert survives(*NESTED[name])

@@ -64,7 +64,7 @@ async def test_a_hostile_body_is_decoded_on_a_thread(api: HttpApi, name: str) ->
     assert thread is not threading.current_thread()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["local checks", "settings", "no routes"])
 async def test_a_hostile_body_takes_little_memory(api: HttpApi, name: str) -> None:
     target, body = BODIES[name]
@@ -125,7 +125,7 @@ class Guarded(FakeAgent):
         return self.result
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_decoded_size_of_bodies_is_limited_over_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -155,7 +155,7 @@ PATHS = (
 )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("path", PATHS)
 async def test_chunks_joined_are_what_one_buffer_would_be(
@@ -188,7 +188,7 @@ values = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @given(st.lists(values, max_size=80) | st.dictionaries(st.text(max_size=4), values), values)
 def test_any_document_has_the_bytes_of_its_plain_form(rows: Any, other: Any) -> None:
     plain = dict(sorted(rows.items())) if isinstance(rows, dict) else rows

@@ -46,7 +46,7 @@ async def effect(operation: ApiOperation, query: str) -> tuple[int, list[Any]]:
     return response.status, [*requests, *agent.calls]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @each_switch
 async def test_a_switch_is_on_or_off_as_its_value_says_or_is_refused(
     operation: ApiOperation, name: str

@@ -67,7 +67,7 @@ def _busy_work() -> None:
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_cpu_profile_shows_who_is_busy() -> None:
     api, _ = make(enable_debug=True)
     pending = asyncio.create_task(send_request(api, "GET", "/debug/pprof/profile?seconds=1"))
@@ -84,7 +84,7 @@ async def test_a_cpu_profile_shows_who_is_busy() -> None:
     assert busiest.endswith("._busy_work")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_memory_is_shown_by_type() -> None:
     gc.unfreeze()  # The profile leaves out frozen objects.
     kinds, samples = _read(get(make(enable_debug=True)[0], "/debug/pprof/heap").body)

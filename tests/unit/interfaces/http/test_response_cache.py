@@ -267,7 +267,7 @@ async def test_reads_that_never_repeat_evict_nothing() -> None:
     assert http.lookup("/v1/kv/k") is not None
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "path", ["kv/k", "health/service/web?" + "tag=ab&" * 40], ids=["key", "tags"]
 )

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.deadline(20)
 ROOTS = DCSpecificRequest(datacenter="dc1", require_consistent=True)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("commands", range(1, 9))
 async def test_another_key_type_rotates_the_root_wherever_the_leader_is_killed(
     commands: int,

@@ -100,7 +100,7 @@ async def promote(primary: Member, members: list[Member], killed_after: int = -1
         assert len(member.store.connect.signing_states()) == 1, "earlier keys are deleted"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("commands", range(4))
 async def test_a_promotion_and_its_reversal_survive_a_killed_leader_at_every_step(
     commands: int,

@@ -110,7 +110,7 @@ async def _next_leader(datacenter: Datacenter) -> None:
     datacenter.signer = LeafSigner(datacenter.ca)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("commands", range(8))
 async def test_the_next_leader_goes_on_wherever_the_last_one_was_killed(commands: int) -> None:
     new = Datacenter("dc1", ClusterID=CLUSTER)
@@ -137,7 +137,7 @@ async def test_the_next_leader_goes_on_wherever_the_last_one_was_killed(commands
         assert accepted(leaf, leaf_key, trusted)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("commands", range(6))
 async def test_a_secondarys_next_leader_goes_on_wherever_the_last_one_was_killed(
     commands: int,

@@ -325,7 +325,7 @@ def _router(to: str) -> Any:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "entries",
     [
@@ -403,7 +403,7 @@ def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None
             )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
     server = MeshServerInMemory()
     for number in range(300):

@@ -187,13 +187,13 @@ async def test_an_older_server_in_a_secondary_stops_no_renewal(
     await until(lambda: _held(server).private_key == order.key_pem)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_account_is_among_the_secrets_of_a_stolen_server(server: Server) -> None:
     await _write(server, acme_entry())
     assert "Change Email" in str([*exposures._shared_secrets(server.context, of_server=True)])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_hostname_has_one_account(server: Server) -> None:
     await _write(server, acme_entry())
     await _write(server, acme_entry(Email="ops@shop.test"))
@@ -202,7 +202,7 @@ async def test_a_hostname_has_one_account(server: Server) -> None:
     await _write(server, replace(other, email="ops@shop.test"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_ca_can_advance_a_renewal(
     server: Server, orders: Orders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,7 +214,7 @@ async def test_the_ca_can_advance_a_renewal(
     assert (await orders.get()).hostnames == ["shop.test"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("has_failed", [False, True])
 async def test_a_restarted_leader_has_the_account_and_the_backoff(
     tmp_path: Path, orders: Orders, has_failed: bool
@@ -233,7 +233,7 @@ async def test_a_restarted_leader_has_the_account_and_the_backoff(
         assert (await _obtain(server, orders)).thumbprint == first.thumbprint
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_new_primary_keeps_the_certificate_and_replaces_the_account(
     tmp_path: Path, orders: Orders
 ) -> None:
@@ -252,7 +252,7 @@ async def test_a_new_primary_keeps_the_certificate_and_replaces_the_account(
         assert _held(dc1).private_key == _held(dc2).private_key == first.key_pem
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_restored_certificate_is_renewed_with_the_restored_account(
     server: Server, orders: Orders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,7 +273,7 @@ async def test_a_restored_certificate_is_renewed_with_the_restored_account(
     assert _held(server).private_key == first.key_pem
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("release", [CONSUL_1_16])
 async def test_the_kind_is_refused_beside_a_server_that_would_not_renew(
     server: Server, release: Release, monkeypatch: pytest.MonkeyPatch
@@ -283,7 +283,7 @@ async def test_the_kind_is_refused_beside_a_server_that_would_not_renew(
     assert "entries are refused" in await error_of(server, "ConfigEntry.Apply", entry=acme_entry())
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_another_leader_repeats_an_abandoned_order_after_the_backoff(
     tmp_path: Path, orders: Orders, monkeypatch: pytest.MonkeyPatch
 ) -> None:

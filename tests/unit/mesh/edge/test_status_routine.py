@@ -56,7 +56,7 @@ async def test_a_status_keeps_the_fields_that_only_consul_knows(cluster: Cluster
     assert stored.reason == "unknown field Later"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_restore_corrects_the_statuses_of_its_snapshot() -> None:
     orphan = {"Kind": c.BOUND_API_GATEWAY, "Name": "deleted"}
     state = EdgeState(protocol("web"), gateway(), http_route("r"), orphan)
@@ -74,7 +74,7 @@ async def test_a_restore_corrects_the_statuses_of_its_snapshot() -> None:
         )
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_many_statuses_cost_a_secondary_few_rounds_and_no_copies(cluster: Cluster) -> None:
     routes = 100
     primary = cluster.first
@@ -104,7 +104,7 @@ async def test_many_statuses_cost_a_secondary_few_rounds_and_no_copies(cluster: 
     assert len(ops) == 2 + routes + 2
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_refused_status_delays_no_other_and_is_retried(cluster: Cluster) -> None:
     server = cluster.first
 
@@ -120,7 +120,7 @@ async def test_a_refused_status_delays_no_other_and_is_retried(cluster: Cluster)
     await _all_routes_have(server, 2, "GatewayNotFound")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_promotion_rewrites_nothing_and_both_leaders_continue(tmp_path: Path) -> None:
     async with federation(tmp_path) as sites:
         servers = list(sites.servers.values())

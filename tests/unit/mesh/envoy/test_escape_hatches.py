@@ -31,7 +31,7 @@ def test_settings_give_their_messages_or_errors() -> None:
         parse_resource(upstream, "envoy_listener_json", Listener)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_other_settings_need_no_parsing() -> None:
     assert not has_resources(
         ConnectProxyConfig(config={"protocol": "http"}, upstreams=[Upstream()])

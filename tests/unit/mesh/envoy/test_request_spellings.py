@@ -52,7 +52,7 @@ def readings(target: str) -> set[str]:
     return found
 
 
-@pytest.fixture(scope="module", params=[20, pytest.param(3000, marks=pytest.mark.extended)])
+@pytest.fixture(scope="module", params=[20, pytest.param(3000, marks=pytest.mark.nightly)])
 def aliases(request: pytest.FixtureRequest) -> list[str]:
     """Spellings of /a/b. Envoy itself refuses those with `#`."""
     spellings = (target for target in spellings_of("/a/b", request.param) if "#" not in target)

@@ -66,7 +66,7 @@ def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
     assert "|a(?:[^/?#/][^/?#]*)?|" in matcher.safe_regex.regex
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_service_may_allow_ten_thousand_sources() -> None:
     resources = _sidecar("tcp", _allowing(10_000))
     (shared,) = _listener(resources).filter_chains
@@ -94,7 +94,7 @@ def test_a_custom_listener_with_too_many_chains_is_left_out() -> None:
     assert "filter chains" in resources.problems[0]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
     subsets = dict.fromkeys((f"v{number}" for number in range(300)), ())
     service = ExternalService(LinkedService(), LEAF, "tcp", _allowing(20), subsets)

@@ -21,7 +21,7 @@ USES = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_misspelt_field_fails_mypy(tmp_path: Path) -> None:
     wrong = [use.replace("name", "nom") for use in USES]
     lines = ["from envoy.config.cluster.v3.cluster_pb2 import Cluster", *USES, *wrong]

@@ -77,7 +77,7 @@ async def costs_in_a_ring(size: int) -> dict[str, int]:
         return costs
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_change_costs_no_more_in_a_mesh_of_ten_times_the_size() -> None:
     small = await costs_in_a_ring(6)
     large = await costs_in_a_ring(60)

@@ -377,7 +377,7 @@ def test_a_plan_of_a_later_release_is_understood() -> None:
     assert plan == SplicerPlan((SiteGateway("shop", "/a", "127.0.0.2"),))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("victim", ["gateway", "splicer"])
 async def test_a_splicer_has_no_privileges_and_ends_together_with_its_gateway(victim: str) -> None:
     program = (

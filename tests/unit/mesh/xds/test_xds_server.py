@@ -98,7 +98,7 @@ async def status_of(call: Any) -> tuple[grpc.StatusCode, str]:
     return await call.code(), await call.details()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "sent",
     [b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))],
@@ -229,7 +229,7 @@ async def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
         assert all(proxy.cancel() for proxy in proxies), "they were still connected"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_late_first_request_neither_fails_nor_delays_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

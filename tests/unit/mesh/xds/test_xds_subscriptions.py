@@ -345,7 +345,7 @@ def everything(clusters: dict[str, str], listener: str) -> ResourceSet:
     return ResourceSet({**by_type, SECRET: {"listener": secret}, ROUTE: {"listener": routes}})
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(VERSIONS, st.sampled_from("123")), min_size=1, max_size=6), st.data())
 def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(

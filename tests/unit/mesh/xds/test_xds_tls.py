@@ -75,7 +75,7 @@ async def test_with_verify_incoming_only_proxies_with_a_certificate_get_resource
     assert [peer.address[0] for peer in peers] == ["" if is_unix else "127.0.0.1"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
     tmp_path: Path,
 ) -> None:

@@ -58,7 +58,7 @@ async def test_250_waiting_requests_count_as_one_connection_and_the_next_is_refu
         assert world.requests[0].peer[0] == "127.0.0.1"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [0, 1, 16_385, 3 << 20])
 @pytest.mark.parametrize("is_declared", [True, False])
 async def test_bodies_arrive_whole_in_both_directions(
@@ -148,7 +148,7 @@ async def test_interim_streamed_and_bodiless_responses_are_translated(serve: Ser
         assert (await client.reply(stream)).body == b"/a|b"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_refused_and_slow_requests_close_only_their_own_streams(serve: Serve) -> None:
     async with serve(body_bytes_max=100) as (_, server, client):
         refused, large = (client.begin(b"PUT", path, end=False) for path in (b"/refuse", b"/a"))
@@ -190,7 +190,7 @@ async def test_a_connection_above_the_limit_gets_429(serve: Serve) -> None:
             await until(lambda: server.connections == 1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_connection_is_idle_only_without_streams(serve: Serve) -> None:
     async with serve() as (world, server, client):
         stream = client.begin(b"GET", b"/wait")

@@ -205,7 +205,7 @@ async def test_a_body_sent_in_tiny_chunks_takes_no_more_memory_than_its_bytes() 
     assert received == [b"x" * 50_000]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_time_limits_hold_for_a_request_that_was_half_sent_behind_another() -> None:
     async with serving(header_timeout_s=0.2, body_timeout_s=0.2) as (world, _, connect):
         for half in (b"GET / HT", b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"):
@@ -219,7 +219,7 @@ async def test_time_limits_hold_for_a_request_that_was_half_sent_behind_another(
             assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_one_large_response_for_many_clients_is_in_memory_once() -> None:
     async with serving() as (_, server, connect):
         for _ in range(5):
@@ -328,7 +328,7 @@ async def test_a_client_with_many_connections_does_not_keep_another_one_waiting(
     assert served.index("modest") <= 2
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_tasks_of_requests_that_wake_together_continue_in_several_loop_iterations() -> (
     None
 ):

@@ -191,7 +191,7 @@ async def test_a_write_that_is_cut_off_at_any_byte_reaches_no_handler(rest: byte
         assert not world.requests
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "sent", [b"GET / HT", b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"]
 )
@@ -202,14 +202,14 @@ async def test_slow_senders_are_cut_off(sent: bytes) -> None:
         assert (await reader.read()).startswith(b"HTTP/1.1 408 ")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_idle_connections_are_closed_silently() -> None:
     async with serving(idle_timeout_s=0.2) as (_, _, connect):
         reader, _ = await connect()
         assert await reader.read() == b""
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_client_that_does_not_read_is_dropped() -> None:
     async with serving(write_timeout_s=0.3) as (world, server, connect):
         _, writer = await connect()
@@ -220,7 +220,7 @@ async def test_a_client_that_does_not_read_is_dropped() -> None:
         assert len(world.requests) < 3
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_disconnect_cancels_the_waiting_request() -> None:
     async with serving(half_close_grace_s=0.1) as (world, _, connect):
         _, writer = await connect()

@@ -152,7 +152,7 @@ async def test_a_body_for_which_there_is_no_capacity_is_refused(
             await until(lambda: server.kept._open == 0)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_slow_disk_stops_the_client_and_nobody_else(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

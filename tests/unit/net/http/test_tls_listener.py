@@ -72,7 +72,7 @@ async def test_requests_are_served(tmp_path: Path) -> None:
         writer.close()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @on_both_loops
 async def test_a_slow_client_gets_all_of_a_large_last_response(tmp_path: Path) -> None:
     body = bytes(range(256)) * 80_000
@@ -142,7 +142,7 @@ async def longest_iteration_s(directory: Path) -> float:
     return longest_s
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
 

@@ -80,7 +80,7 @@ async def test_one_connection_serves_many_calls_and_dials_once() -> None:
     await pool.aclose()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.virtual_time
 async def test_more_waiting_calls_than_a_connection_has_streams_keep_no_other_call_out() -> None:
     pool, dialer = build()

@@ -107,7 +107,7 @@ async def test_an_attack_closes_the_connection(name: str) -> None:
         await asyncio.wait_for(serving, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_corrupted_traffic_raises_nothing(caplog: pytest.LogCaptureFixture) -> None:
     rng = random.Random(1)
     for _ in range(200):

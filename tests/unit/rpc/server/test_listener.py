@@ -73,7 +73,7 @@ async def test_native_tls_goes_by_alpn(
         await stream.aclose()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("wrapped", [False, True])
 async def test_many_handshakes_concurrently_do_not_hold_the_loop(
     authority: TestAuthority, wrapped: bool

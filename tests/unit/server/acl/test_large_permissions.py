@@ -68,7 +68,7 @@ class World:
         self.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fields",
     [

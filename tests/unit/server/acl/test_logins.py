@@ -164,7 +164,7 @@ async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> Non
         await until(lambda: not holders(world, old))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_an_issuer_that_hangs_delays_only_its_own_logins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,7 +30,7 @@ async def _leaks(server: Server, name: str, token: str) -> set[str]:
     return {secret for secret in SECRETS if secret in response}
 
 
-@pytest.mark.parametrize("default_policy", [pytest.param("deny", marks=pytest.mark.slow), "allow"])
+@pytest.mark.parametrize("default_policy", [pytest.param("deny", marks=pytest.mark.ci), "allow"])
 async def test_no_method_shows_a_secret_or_writes_to_the_log(default_policy: str) -> None:
     async with leading_server(acl=replace(PRIMARY_ACL, default_policy=default_policy)) as server:
         viewer = await new_token(server, viewer_rules())

@@ -65,7 +65,7 @@ def test_a_missing_coordinate_is_invalid() -> None:
         placed().call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="a"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_of_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

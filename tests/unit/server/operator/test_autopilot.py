@@ -268,7 +268,7 @@ async def test_errors_do_not_stop_autopilot(
     assert cluster.done[0] == ("promote", members[1].tags["id"])
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_with_default_timings_four_idle_servers_are_healthy_and_all_vote(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -340,7 +340,7 @@ async def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> N
         assert cluster.done == done
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -367,7 +367,7 @@ async def test_a_cluster_begins_without_the_vote_of_a_later_consul(
     assert "later runs Consul 2.2.0 and gets no vote" in log.error.call_args.args[1]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -225,7 +225,7 @@ def test_errors_never_quote_credentials(token: str) -> None:
     assert "SECRET" not in repr(result)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_store_that_hangs_is_given_up() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, tempfile.TemporaryFile() as file:
         os.write(file.fileno(), archive())

@@ -376,7 +376,7 @@ def test_arguments_and_binary(tmp_path: Path) -> None:
         find_envoy(str(tmp_path / "none"))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_grpc_is_where_http_is_unless_it_is_given(capsys: pytest.CaptureFixture[str]) -> None:
     for more, host in (((), "192.0.2.7"), (("-grpc-addr", "192.0.2.8:8502"), "192.0.2.8")):
         argv = ("-proxy-id=p", "-no-central-config", "-http-addr", "192.0.2.7:8500", *more)

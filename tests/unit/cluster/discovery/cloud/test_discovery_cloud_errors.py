@@ -59,7 +59,7 @@ RESPONSES: dict[str, ApiResponse] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("name", sorted(ENTRIES))
 @pytest.mark.parametrize("kind", sorted(RESPONSES))
 def test_every_refusal_is_one_line_without_secrets(name: str, kind: str) -> None:

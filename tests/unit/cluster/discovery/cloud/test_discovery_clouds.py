@@ -186,7 +186,7 @@ def test_droplets_refused() -> None:
 # -- others --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_linodes_of_all_pages() -> None:
     def node(number: int, region: str, tags: list[str]) -> dict[str, Any]:
         names = ["hypervisor", "specs", "alerts", "backups", "watchdog_enabled"]
@@ -248,7 +248,7 @@ def test_openstack_servers_of_all_pages() -> None:
         assert discover(entry) == ["10.0.0.1", "10.0.0.3"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("entry", "text"),
     [

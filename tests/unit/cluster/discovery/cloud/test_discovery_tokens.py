@@ -111,7 +111,7 @@ def google(key: rsa.RSAPrivateKey) -> Callable[[str, Query, bytes], ApiResponse]
     return respond
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("filters", "found"),
     [
@@ -159,7 +159,7 @@ def test_google_outside_of_google(monkeypatch: pytest.MonkeyPatch) -> None:
         discover("provider=gce tag_value=gw")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
@@ -383,7 +383,7 @@ def test_aliyun_instances_of_all_pages() -> None:
         discover("provider=aliyun")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_packet_devices_of_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     def device(number: int, facility: str, tags: list[str], state: str) -> dict[str, Any]:
         addresses = [

@@ -158,7 +158,7 @@ def test_splits_that_multiply_without_end_are_refused() -> None:
         compiled(*entries, service="s0")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_large_chains_are_compiled_and_larger_ones_refused() -> None:
     """A few writable services can lead to a million others, and anybody may request the chain."""
 
@@ -178,7 +178,7 @@ def test_large_chains_are_compiled_and_larger_ones_refused() -> None:
         compiled(*entries(40))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_long_row_of_splitters_is_refused_for_its_parts() -> None:
     """The first one would get all the splits of those behind it, the second nearly as many."""
     row = [splitter(f"s{n}", (50, f"s{n + 1}"), (50, f"t{n}")) for n in range(1200)]

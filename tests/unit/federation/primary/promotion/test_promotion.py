@@ -53,7 +53,7 @@ async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None
         assert (await fed.promote("dc1")).epoch == 0
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("victim", ["dc1", "dc2"])
 @pytest.mark.parametrize("phase", ["catching up", "committing", "committed"])
 async def test_a_handover_survives_the_loss_of_a_leader(
@@ -90,7 +90,7 @@ async def test_a_handover_survives_the_loss_of_a_leader(
         assert fed.services("dc2") == {"before", "after"}
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_a_handover_that_cannot_finish_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,7 +110,7 @@ async def test_a_handover_that_cannot_finish_is_given_up(
         assert "dc2 did not catch up" in status.handover.error
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
     async with federation(tmp_path) as fed:
 
@@ -251,7 +251,7 @@ async def test_an_edited_primary_is_obeyed_and_can_get_an_epoch(tmp_path: Path) 
         await fed.agree_on("dc3")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
     tmp_path: Path,
 ) -> None:

@@ -78,7 +78,7 @@ async def test_the_services_of_a_lost_datacenter_are_filtered_as_it_would(tmp_pa
                 )
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 async def test_the_last_contact_and_a_promotion_survive_a_restart_and_idle_servers_write_nothing(
     tmp_path: Path,
 ) -> None:
@@ -105,7 +105,7 @@ async def test_the_last_contact_and_a_promotion_survive_a_restart_and_idle_serve
     assert "dc2 replaced dc1 as the primary (planned)" in reasons
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_an_idle_exchange_sends_one_digest_and_still_notices_a_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -526,7 +526,7 @@ def test_a_table_without_news_is_merged_in_far_fewer_steps() -> None:
     assert steps == [50, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_hostile_streams_share_the_time_that_reading_may_take() -> None:
     noise = random.Random(1).randbytes(1 << 20)
     bomb = wrap_stream(encode_push_pull(False, [], noise), compress=True)

@@ -251,7 +251,7 @@ def test_useless_observations_change_nothing(other: VivaldiCoordinate, rtt_s: fl
     assert client.coordinate == VivaldiCoordinate()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @settings(max_examples=200, deadline=None)
 @given(
     st.lists(
