@@ -157,7 +157,7 @@ nav:
           - Differences: reference/divergence.md
       - The project:
           - Known limits: reference/known-limits.md
-          - Results of the release check: reference/release-check.md
+          - Tests of the last release: reference/release-check.md
           - Changelog: changelog.md
           - Security policy: security-policy.md
   - Explanation:

@@ -1,6 +1,6 @@
 """What a call through sidecars and mesh gateways costs, with our configuration of Envoy and with Consul's.
 
-    make bench-calls CONSUL=path
+    make bench NAME=calls CONSUL=path
 
 Both use the same Envoy with one worker, and no ACLs. Consul 1.8 cannot configure that Envoy.
 All processes share one machine, and the response is empty. The ratio of the direct call shows the noise.

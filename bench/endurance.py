@@ -1,6 +1,6 @@
 """Looks for leaks: mixed load, while services, nodes, keys and tokens with ever-new names come and go.
 
-    make endurance [MINUTES=120]
+    make endurance [ARGS="--minutes 120"]
 
 It prints the memory and the file descriptors of each agent, and fails if they still grow in the last third
 of the run, or if a request fails. The load has a fixed rate, so the machine need not be quiet.

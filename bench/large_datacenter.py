@@ -1,6 +1,6 @@
 """A large datacenter on one server: its memory, the restore of a snapshot, and a restart after SIGKILL.
 
-    make bench-large [CONSUL=path] [ARGS="--nodes 5000"]
+    make bench NAME=large [CONSUL=path] [ARGS="--nodes 5000"]
 
 For each node there are 10 instances with a check each, and 40 keys of 100 bytes. The nodes are rows of the
 catalog and run no agents; `bench.sizing` measures the load of agents. Each program restores its own snapshot

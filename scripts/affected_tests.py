@@ -17,7 +17,7 @@ _QUICK = ("tests.unit.", "tests.property.", "tests.sim.", "tests.smoke.", "tests
 _BY_PREFIX = {
     "tests/unit/test_conventions.py": ("",),
     "tests/unit/test_import_cycles.py": ("src/",),
-    "tests/unit/test_make_targets.py": ("Makefile", ".ci/", "tests/"),
+    "tests/unit/test_make_targets.py": ("Makefile", "tests/"),
     "tests/unit/docs": (
         "docs/",
         "README.md",

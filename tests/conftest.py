@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 pytest_plugins = (
     "pytester",
     "proconsul.testing.plugin",
+    "tests.support.tiers",
     "tests.support.required",
     "tests.support.event_loops",
     "tests.support.features",

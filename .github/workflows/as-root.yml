@@ -26,8 +26,6 @@ jobs:
       options: --privileged --init --shm-size=1g --volume /tmp
     steps:
       - run: apt-get update && apt-get install -y bzip2 curl gcc git make procps python3-dev python3-venv
-      - if: contains(inputs.command, 'soak')
-        run: apt-get install -y default-jdk-headless golang-go maven
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
@@ -40,3 +38,9 @@ jobs:
           COMMAND: ${{ inputs.command }}
           FEATURE: ${{ inputs.feature }}
           PROCONSUL_REQUIRE_PEERS: "1"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs of ${{ inputs.command == '.ci/run' && 'CI' || inputs.command }}
+          path: build/test-*
+          if-no-files-found: ignore

@@ -17,9 +17,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, soak]
+        target: [test-all, peers lint, explore HISTORIES=30]
     uses: ./.github/workflows/as-root.yml
     with:
-      command: make --keep-going ${{ matrix.target }}
+      command: make ${{ matrix.target }}
       feature: ${{ inputs.feature || '' }}
       minutes: 360

@@ -15,8 +15,8 @@ jobs:
   test-all:
     uses: ./.github/workflows/as-root.yml
     with:
-      command: make test-all
-      minutes: 120
+      command: make --keep-going test-all lint
+      minutes: 360
 
   build:
     runs-on: ubuntu-24.04

@@ -1,6 +1,6 @@
 """The differential fuzzer beside today's Consul, with today's commands, kinds and fields.
 
-FUZZ_SECONDS=900 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_current_fuzzer"
+make explore NAME=current SECONDS=900 CONSUL=/usr/bin/consul ARGS="-k current_fuzzer"
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects 
     follower,
     histories_of_a_terminating_gateway_have_the_same_effect,
     histories_of_peerings_and_exports_have_the_same_effect,
-    pytestmark,
     test_both_programs_take_the_same_letters_for_equal,
     test_every_value_in_every_field_has_the_same_effect,
     test_no_request_harms_a_mixed_quorum,
@@ -21,6 +20,9 @@ from tests.interop.test_command_fuzzer import (  # noqa: F401 - pytest collects 
     test_spellings_of_names_have_the_same_effect,
     unknown_fields_and_states_of_peerings_have_the_same_effect,
 )
+from tests.interop.test_command_fuzzer import pytestmark as MARKS
+
+pytestmark = [*MARKS, pytest.mark.nightly, pytest.mark.given("CONSUL")]
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,6 @@
 """Real Consul applies all that a hostile peer makes our leader propose, and ends with the same state.
 
-FUZZ_SECONDS=300 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_current_hostile_peer"
+make explore NAME=current SECONDS=300 CONSUL=/usr/bin/consul ARGS="-k current_hostile_peer"
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from tests.interop.agent_support import Agents, current, needs_consul
 from tests.interop.replica_support import ConsulFollower, differences
 from tests.property.hostile_peer import SECONDS, run_history, seeds
 
-pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * SECONDS)]
+pytestmark = [
+    *needs_consul,
+    pytest.mark.timeout(300 + 2 * SECONDS),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 
 def test_consul_follows_and_restores_the_imports_of_a_hostile_peer(tmp_path: Path) -> None:

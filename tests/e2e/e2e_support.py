@@ -26,7 +26,7 @@ from tests.support.status_json import route_in
 T = TypeVar("T")
 
 QUIET_MACHINE = bool(os.environ.get("PROCONSUL_QUIET_MACHINE"))
-"""`make soak` sets this. Tests then also assert times, and accept no errors that a busy machine can cause."""
+"""`make test-all` sets this for tests marked `timed`. They then assert times, and accept no timeouts."""
 
 HEALED_S = 30.0 if QUIET_MACHINE else WAIT_TIMEOUT_S
 """What the federation may take to be whole again."""

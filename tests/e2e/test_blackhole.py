@@ -15,7 +15,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, proven
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
 STAYS_S = 12.0
 """Long enough that the lone gateway's connections are given up."""
@@ -43,7 +43,7 @@ def _healed(world: World, _limit: float) -> None:
     proof.whole(world, HEALED_S)
 
 
-@pytest.mark.parametrize("side", [pytest.param("LAN", marks=pytest.mark.soak), "WAN"])
+@pytest.mark.parametrize("side", [pytest.param("LAN", marks=pytest.mark.nightly), "WAN"])
 @pytest.mark.parametrize("direction", ["in", "out"])
 def test_one_of_three_blackholes(world: World, direction: str, side: str) -> None:
     network = world.network

@@ -23,7 +23,7 @@ from tests.e2e.mesh_cases import becomes
 from tests.e2e.nearest_deployment import PORTS, Deployment
 from tests.e2e.role_changes import hosts_of
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci, pytest.mark.timed]
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: L
         call_again()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("direction", BOTH_WAYS, ids="-".join)
 def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
@@ -69,7 +69,7 @@ def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
         until(lambda: names_the_mtu("mesh", "why", "web", "http"), "mesh why names the MTU")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_all_traffic_follows_a_link_that_fails_repeatedly(link: Link) -> None:
     for directions in (BOTH_WAYS[1:], ONE_WAY, BOTH_WAYS):
         with ExitStack() as stack:
@@ -80,7 +80,7 @@ def test_all_traffic_follows_a_link_that_fails_repeatedly(link: Link) -> None:
             call_again()
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> None:
     for host in reversed(link.world.hosts):
         link.world.agent(host).kill()
@@ -89,7 +89,7 @@ def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> Non
     link.returns("dc3", CALLS)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
     with worlds(world_spec(4, acl=AclSpec())) as world:
         link = Link(world)
@@ -106,7 +106,7 @@ def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
                 link.detours("dc4")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds: Worlds) -> None:
     faults = {
@@ -128,7 +128,7 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
                 netns.run([*link.network.cut_link_command(*direction, on=False), *match])
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_a_spoke_leaves_a_relay_that_reaches_nobody_else_and_keeps_its_calls(
     worlds: Worlds,
@@ -148,7 +148,7 @@ def test_a_spoke_leaves_a_relay_that_reaches_nobody_else_and_keeps_its_calls(
                 call_again()
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
     with worlds(world_spec(3, acl=AclSpec())) as world:
         link = Link(world)
@@ -158,7 +158,7 @@ def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
             link.detours("dc3")
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 def test_a_detour_between_continents_carries_calls_and_outlasts_lost_packets(
     worlds: Worlds,
 ) -> None:
@@ -178,7 +178,7 @@ def test_a_detour_between_continents_carries_calls_and_outlasts_lost_packets(
                     call_again()
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: Worlds) -> None:
     """dc3 is next to dc2, but their relay dc1 is far from both."""
@@ -206,7 +206,7 @@ def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: W
         prefers("dc3", "dc1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(400)
 def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -> None:
     with worlds(
@@ -226,7 +226,7 @@ def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -
         measured("the timeout follows the link", has_followed, 180)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_gateway_leaves_a_frozen_remote_gateway_without_the_catalog(worlds: Worlds) -> None:
     datacenters = (DatacenterSpec("dc1", gateways=2), DatacenterSpec("dc2"))
     with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:

@@ -1,4 +1,4 @@
-"""A sample of `soak_events_under_calls.py`, with all protocols and paths, and a control of its counters."""
+"""A sample of `test_events_under_calls_in_full.py`, on all paths, and a control of its counters."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 
 from proconsul.testing.worlds import Software, Worlds
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, TUNNELLED, Layout
+from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, Layout
 from tests.e2e.calls.trial import Event, Trial, Trials, explain
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.ci]
 
 LAYOUT = Layout(NEAR, relay=True)
 SAMPLE = (
@@ -33,7 +33,7 @@ def trials(worlds: Worlds) -> Iterator[Trials]:
 
 
 @pytest.mark.parametrize(
-    "event", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.extended) for name in LONGER)]
+    "event", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.nightly) for name in LONGER)]
 )
 def test_the_promises_hold(trials: Trials, event: str) -> None:
     result = trials.run(LAYOUT, EVENTS[event])
@@ -61,21 +61,3 @@ def test_every_counter_rises_when_calls_are_sabotaged(trials: Trials) -> None:
     assert seen >= {("repeated", "local", "HTTP/1"), ("misdirected", "local", "HTTP/1")}
     assert seen >= {("lost", path, protocol) for path in PATHS for protocol in REQUESTS}
     assert seen >= {("cut", path, protocol) for path in PATHS for protocol in LONG_LIVED}
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "event",
-    [
-        *SAMPLE,
-        *LONGER,
-        "wan_outage",
-        "rotate_ca",
-        "called_gateway_stopped",
-        "calling_gateway_killed",
-        "calling_gateway_stopped",
-    ],
-)
-def test_the_promises_hold_over_a_tunnel(trials: Trials, event: str) -> None:
-    result = trials.run(TUNNELLED, EVENTS[event])
-    assert result["kept"], explain(result)

@@ -24,7 +24,13 @@ from tests.e2e.deployments import CONFIG, OURS, THEIRS, is_interruption, normal
 from tests.e2e.e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
 from tests.e2e.migration_steps import stop
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(330), pytest.mark.extended]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(330),
+    pytest.mark.nightly,
+    pytest.mark.timed,
+]
 
 BEAT_S = 0.1
 GAP_S_MAX = 15.0

@@ -30,7 +30,7 @@ from tests.e2e.e2e_support import (
     status_row,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
 LATENCY_MS_MAX = 350
 ROUNDS = 9

@@ -1,4 +1,4 @@
-"""One client cannot hold up the others: the short form of `make hold`, with a small state."""
+"""One client cannot hold up the others: the short form of `make bench NAME=hold`, with a small state."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.extended, pytest.mark.alone]
+pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 ROOT = Path(__file__).parents[2]
 COMMAND = ("-m", "bench.hold", "--short", "--alone", "--scale", "0.1", "--tries", "3")

@@ -1,6 +1,6 @@
 """Calls fail over when parts of another datacenter fail, and go home afterwards.
 
-`soak_mesh_failover.py` measures how long this takes, and has the variants that last longer.
+`test_mesh_failover_in_full.py` measures how long this takes, and has the variants that last longer.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.e2e.mesh_failures import (
     silent_gateway,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360), pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,7 @@ def _whole_before(services: Services) -> None:
     services.are_whole()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services) -> None:
     """The proxies keep their last state. This test is the first, so that no earlier failure is part of it."""
     services.follow_the_catalog()
@@ -57,11 +57,11 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
     "failure",
     [
         # Calls go home only after an ejection of 20 s.
-        pytest.param(dead_applications, marks=pytest.mark.extended),
+        pytest.param(dead_applications, marks=pytest.mark.nightly),
         dead_instances,
-        pytest.param(dead_gateway, marks=pytest.mark.extended),
+        pytest.param(dead_gateway, marks=pytest.mark.nightly),
         silent_gateway,
-        pytest.param(dead_datacenter, marks=pytest.mark.extended),
+        pytest.param(dead_datacenter, marks=pytest.mark.nightly),
     ],
 )
 def test_calls_fail_over_and_go_home(
@@ -72,7 +72,7 @@ def test_calls_fail_over_and_go_home(
     services.are_served_by("home")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
     services: Services,
 ) -> None:
@@ -85,7 +85,7 @@ def test_endpoints_that_change_during_a_partition_are_used_on_both_sides(
         services.are_served_by("new-home")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
     services: Services,
 ) -> None:
@@ -96,11 +96,3 @@ def test_a_caller_that_starts_while_its_upstream_datacenter_is_dead_fails_over(
             process.start()
         services.are_served_by("spare")
     services.are_served_by("home")
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("order", ["envoys clients servers", "servers envoys clients"])
-def test_programs_restart_in_any_order(services: Services, order: str) -> None:
-    services.restart(order.split())
-    services.are_served_by("home")
-    services.follow_the_catalog()

@@ -31,7 +31,13 @@ from tests.e2e.e2e_support import QUIET_MACHINE
 from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, Seen
 from tests.e2e.migration_steps import STEP_S, replace, settled
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.nightly,
+    pytest.mark.timeout(900),
+    pytest.mark.timed,
+]
 
 CONFIG = {
     "performance": {"raft_multiplier": 1, "leave_drain_time": "1s"},

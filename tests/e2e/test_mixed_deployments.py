@@ -55,7 +55,8 @@ pytestmark = [
     pytest.mark.netns,
     pytest.mark.peer,
     pytest.mark.timeout(500 + HEALTHY_S),
-    pytest.mark.extended,
+    pytest.mark.nightly,
+    pytest.mark.timed,
 ]
 
 SUSPECTED_S = 20.0

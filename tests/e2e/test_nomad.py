@@ -1,4 +1,7 @@
-"""Today's Nomad on a client agent, with TLS and ACLs that deny by default. soak_nomad.py has the gateways."""
+"""Today's Nomad on a client agent, with TLS and ACLs that deny by default.
+
+`test_nomad_in_full.py` has the gateways.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import pytest
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.nomad_support import PORTS, Nomad, allow, template, with_sidecar
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 def test_jobs_log_in_read_keys_call_each_other_and_leave_nothing_behind(worlds: Worlds) -> None:

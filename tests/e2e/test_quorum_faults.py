@@ -1,5 +1,5 @@
 """Servers are killed, paused and cut off while clients write and read: nothing is lost, and writes
-are accepted again. In `make soak` real Consul suffers the same beside it, and must not be faster.
+are accepted again. In `make test-all` real Consul suffers the same beside it, and must not be faster.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ pytestmark = [
     pytest.mark.peer,
     pytest.mark.timeout(360),
     pytest.mark.asyncio_loop,
+    pytest.mark.ci,
+    pytest.mark.timed,
 ]
 
 GAP_S_MAX = 15 * ELECTION_TIMEOUT_S
@@ -138,7 +140,7 @@ async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
 @pytest.mark.alone
 @pytest.mark.parametrize(
     ("servers", "clients", "steps"),
-    [(3, 2, _ONE), pytest.param(5, 0, _TWO, marks=pytest.mark.soak)],
+    [(3, 2, _ONE), pytest.param(5, 0, _TWO, marks=pytest.mark.nightly)],
 )
 async def test_nothing_is_lost_and_writes_go_on(
     worlds: Worlds, servers: int, clients: int, steps: Sequence[Step]
@@ -197,7 +199,7 @@ async def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) ->
         assert_linearizable(load.history)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 async def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(
     worlds: Worlds,
 ) -> None:

@@ -10,7 +10,7 @@ from proconsul.testing.worlds import Worlds
 from tests.e2e import real_consul as real
 from tests.e2e.real_consul import OURS, THEIRS
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
 
 def test_three_datacenters(worlds: Worlds) -> None:

@@ -13,7 +13,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S, envoys_agree, measured, proven
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
 
 @pytest.fixture(scope="module")

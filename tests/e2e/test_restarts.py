@@ -1,4 +1,4 @@
-"""Every process in turn is killed for 5 s. The federation heals, in `make soak` within 30 s."""
+"""Every process in turn is killed for 5 s. The federation heals, in `make test-all` within 30 s."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.e2e_support import HEALED_S
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
 ABSENT_S = 5.0
 

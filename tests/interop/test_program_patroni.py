@@ -1,6 +1,6 @@
 """Patroni finds its leader with our KV store and sessions, and is found through our catalog.
 
-`soak_patroni.py` has what takes longer: replicas, and failures.
+`test_patroni.py` has what takes longer: replicas, and failures.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.interop.agent_support import until
 from tests.interop.patroni_support import leader, member, registered
 from tests.interop.programs_support import denying_server
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 def test_a_member_leads_until_it_stops(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ iptables -I INPUT -p tcp --dport {kube_api.PORT} -j ACCEPT"""
 
 
 def given(name: str) -> Path:
-    """Returns the path that a variable of `make interop-kubernetes` names."""
+    """Returns the path that a variable of `make test-all` names."""
     return Path(os.environ[f"PROCONSUL_{name}"])
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 
 import pytest
@@ -21,8 +20,6 @@ __all__ = ["hosts", "image", "machine", "packages", "release"]
 @pytest.fixture(scope="session", autouse=True)
 def programs(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The layers of a Debian with HashiCorp's programs, Envoy and the test application."""
-    if not os.environ.get("PROCONSUL_CHART"):
-        pytest.skip("no chart: run make interop-kubernetes")
     layer = tmp_path_factory.mktemp("programs")
     (directory := layer / "usr/local/bin").mkdir(parents=True)
     for name, source in {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,12 @@ from tests.kubernetes.kube_api import Object
 from tests.kubernetes.release import UPSTREAM, Release, application, intentions, resource
 from tests.support import peers
 
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.given("CHART", "CONSUL_K8S", "DATAPLANE", "KUBE_BIN"),
+    pytest.mark.xdist_group("kubernetes"),
+]
+
 SETTINGS = (
     resource("ProxyDefaults", "global", meshGateway={"mode": "local"}),
     intentions("api", {"billing": "allow"}),
@@ -21,12 +26,10 @@ SETTINGS = (
 )
 
 
-@pytest.fixture(params=["proconsul", "consul"])
+@pytest.fixture(params=["proconsul", pytest.param("consul", marks=pytest.mark.given("CONSUL"))])
 def program(request: pytest.FixtureRequest) -> str:
     if request.param == "proconsul":
         return "proconsul"
-    if not os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN"):
-        pytest.skip("no Consul: add CONSUL=/path/to/consul")
     return peers.current_consul()
 
 

@@ -1,7 +1,7 @@
 """A bounded fuzz run over every decoder of bytes from outside (`fuzz_targets`).
 
 Only the declared errors may escape, and neither time nor memory may run away. The run is the same
-every time; `make fuzz SECONDS=60` goes on with random seeds, which it prints:
+every time; `make explore NAME=decoders SECONDS=60` goes on with random seeds, which it prints:
 
     FUZZ_SECONDS   of all decoders together; without it each gets a fixed number of inputs
     FUZZ_SEED      the first seed, to repeat a failure
@@ -43,7 +43,7 @@ def quiet() -> Iterator[None]:
 
 @pytest.mark.timeout(900 + 2 * _SECONDS)
 @pytest.mark.parametrize("target", _TARGETS, ids=lambda target: target.name)
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_hostile_bytes(target: Target) -> None:
     tracemalloc.start()
     try:

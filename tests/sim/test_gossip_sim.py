@@ -1,6 +1,6 @@
 """Many members, lost datagrams, a partition of a third: what dies comes back.
 
-`make test-all` simulates 200 members and `make soak` 500, which takes six times as long.
+`make test-all` simulates 200 members and `make explore NAME=gossip` 500, which takes six times as long.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def test_many_joins_converge() -> None:
     )
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_partition_of_a_third_heals() -> None:
     net = SimNet(_SEED, loss=0.05)

@@ -1,6 +1,6 @@
 """Raft under faults: safety at every step, linearizable histories, progress once the faults end.
 
-`make sim RUNS=n` makes more runs than CI does, from a random seed on; `SEED=n` repeats one.
+`make explore NAME=raft RUNS=n` makes more runs than CI does, from a random seed on; `SEED=n` repeats one.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(10, RUNS)
-MARKS = {0: (), 1: pytest.mark.slow}
-PARTS = [pytest.param(part, marks=MARKS.get(part, pytest.mark.extended)) for part in range(TESTS)]
+MARKS = {0: (), 1: pytest.mark.ci}
+PARTS = [pytest.param(part, marks=MARKS.get(part, pytest.mark.nightly)) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)
@@ -41,7 +41,7 @@ def test_safety_under_faults(part: int) -> None:
 @pytest.mark.parametrize(
     "part",
     [
-        pytest.param(part, marks=pytest.mark.extended if part else pytest.mark.slow)
+        pytest.param(part, marks=pytest.mark.nightly if part else pytest.mark.ci)
         for part in range(TESTS)
     ],
 )
@@ -58,13 +58,13 @@ def test_safety_with_emptied_old_and_copied_disks(part: int) -> None:
         assert sum(report.lost_disks for report in reports) > 5 * len(reports)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(BASE_SEED, BASE_SEED + 20))
 def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int) -> None:
     assert run_seed(seed, VIRTUAL_S, ("restore", "isolate leader", "crash")).commits
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_seed_decides_everything() -> None:
     program = (
         "from tests.support.raftsim.world import run_seed; "

@@ -112,19 +112,19 @@ def debian_packages() -> Path:
 
 
 def image_root() -> Path:
-    """Returns Debian 13, the base of the image. Until `make soak` has fetched it, `debian_root` stands in."""
+    """Returns Debian 13, the base of the image, or `debian_root` until `make test-all` has fetched it."""
     return next(filter(Path.exists, locations(Path(".peers/debian-trixie"))), None) or debian_root()
 
 
-def soak_directory(name: str) -> Path:
-    """Returns a Debian or a Python that only `make soak` installs, such as "python3.14"."""
+def nightly_directory(name: str) -> Path:
+    """Returns a Debian or a Python that only `make test-all` installs, such as "python3.14"."""
     found = next(filter(Path.exists, locations(Path(".peers", name))), None)
-    return found or missing(f"no {name} in .peers: run scripts/get-peers --soak as root")
+    return found or missing(f"no {name} in .peers: run scripts/get-peers --nightly as root")
 
 
 def gunicorn() -> Path:
-    """Returns the directory of gunicorn's package, which only `make soak` installs."""
-    return soak_directory("applications") / "lib/python3.11/site-packages/gunicorn"
+    """Returns the directory of gunicorn's package, which only `make test-all` installs."""
+    return nightly_directory("applications") / "lib/python3.11/site-packages/gunicorn"
 
 
 def rpmbuild() -> str:
@@ -134,16 +134,18 @@ def rpmbuild() -> str:
 
 def qemu_arm64() -> str:
     """Returns the path of QEMU's user-mode emulator for arm64."""
-    return shutil.which("qemu-aarch64") or missing("no qemu-aarch64: run scripts/get-peers --soak")
+    return shutil.which("qemu-aarch64") or missing(
+        "no qemu-aarch64: run scripts/get-peers --nightly"
+    )
 
 
 def etcd() -> str:
-    """Returns the path of etcd, which only `make soak` installs."""
+    """Returns the path of etcd, which only `make test-all` installs."""
     return str(_from_conda("bin/etcd"))
 
 
 def kube_apiserver() -> str:
-    """Returns the path of Kubernetes' API server, which only `make soak` installs."""
+    """Returns the path of Kubernetes' API server, which only `make test-all` installs."""
     return str(_from_conda("bin/kube-apiserver"))
 
 
@@ -234,4 +236,4 @@ def _from_conda(name: str) -> Path:
             return path
     if not shutil.which("micromamba"):
         pytest.skip(f"no {_CONDA / name}, and no micromamba to install it from conda-forge")
-    return missing(f"no {_CONDA / name}: run scripts/get-conda-programs --soak")
+    return missing(f"no {_CONDA / name}: run scripts/get-conda-programs --nightly")

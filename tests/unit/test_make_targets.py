@@ -1,100 +1,87 @@
-"""Every test belongs to a target of the Makefile, and CI runs none twice."""
+"""Every test belongs to a tier and to a feature, and CI runs none twice."""
 
 from __future__ import annotations
 
-import functools
 import itertools
 import os
 import re
-import shlex
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from scripts import benchmarks
 from scripts.affected_tests import affected_tests
+from scripts.tiers import all_tests, stages
 from tests.support.features import FEATURES, features_of
+from tests.support.tiers import REAL_PROCESSES
 
 ROOT = Path(__file__).resolve().parents[2]
-FOLDERS = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")}
-WITH_PEERS = {"interop", "e2e"}
-MARKS = ("slow", "peer", "netns", "alone", "extended", "soak")
+FILES = [str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/test_*.py")]
+FOLDERS = sorted({f"{Path(path).parent}/" for path in FILES})
+GIVEN_PROGRAMS = ("tests/current", "tests/kubernetes")
+MARKS = ("ci", "nightly", "peer", "netns", "alone", "timed")
 
 
-@functools.cache
-def pytest_calls(goal: str) -> list[list[str]]:
-    """Returns the arguments of each run of pytest in `make GOAL`."""
-    script = subprocess.check_output(
-        ["make", "--dry-run", *shlex.split(goal)],
-        cwd=ROOT,
-        env={"PATH": os.environ["PATH"]},
-        text=True,
-    )
-    return [shlex.split(call) for call in re.findall("-m pytest (.*)", script.replace("\\\n", ""))]
-
-
-def runs(goal: str, folder: str, marks: set[str]) -> int:
-    """Returns how often `make GOAL` runs a test of this folder that has these marks."""
+def runs(tier: Sequence[stages.Stage], folder: str, marks: set[str]) -> int:
+    """Returns how often these stages run a test of this folder that has these marks."""
     count = 0
-    for arguments in pytest_calls(goal):
-        paths = [word for word in arguments if word.startswith("tests/")]
-        ignored = [word.partition("=")[2] for word in arguments if word.startswith("--ignore=")]
-        is_within = Path("tests", folder).is_relative_to
-        if any(map(is_within, paths or ["tests"])) and not any(map(is_within, ignored)):
-            expression = dict(itertools.pairwise(arguments)).get("-m") or "True"
+    for command in (command for stage in tier for queue in stage for command in queue.commands):
+        arguments = command.arguments
+        paths = tuple(word for word in arguments if word.startswith("tests/")) or ("tests/",)
+        ignored = tuple(word[9:] for word in arguments if word.startswith("--ignore="))
+        if "pytest" in arguments and folder.startswith(paths) and not folder.startswith(ignored):
+            expression = dict(itertools.pairwise(arguments))["-m"]
             count += eval(expression, {mark: mark in marks for mark in MARKS})
     return count
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("folder", sorted(FOLDERS - {"current", "kubernetes"}))
-def test_a_test_runs_once_whatever_its_marks(folder: str) -> None:
-    for chosen in itertools.product((False, True), repeat=len(MARKS)):
-        marks = set(itertools.compress(MARKS, chosen))
-        in_ci = runs("test", folder, marks) + runs("--assume-old=test ci", folder, marks)
-        in_all = runs("test-all", folder, marks)
-        assert in_ci == (0 if "extended" in marks else in_all), marks
-        if "soak" in marks and folder in WITH_PEERS:
-            assert (in_all, runs("soak", folder, marks)) == (0, 1), marks
-        elif "soak" in marks:
-            assert in_all == 0, marks
-            assert runs("soak", folder, marks), marks
-        else:
-            assert in_all == 1, marks
+def make(*arguments: str) -> str:
+    environment = {"PATH": os.environ["PATH"]}
+    return subprocess.check_output(["make", *arguments], cwd=ROOT, env=environment, text=True)
 
 
-def test_each_folder_of_quick_tests_is_in_one_shard() -> None:
-    files = [path for top in ("sim", "unit") for path in ROOT.glob(f"tests/{top}/**/test_*.py")]
-    folders = {str(path.parent.relative_to(ROOT / "tests")) for path in files}
-    assert {runs("test", folder, set()) for folder in folders} == {1}
+@pytest.mark.parametrize("needs", [set(), {"peer", "netns", "timed"}, {"alone"}])
+def test_only_the_mark_of_its_tier_decides_where_a_test_runs(needs: set[str]) -> None:
+    test = stages.of_test([])
+    ci = stages.of_ci([])
+    for folder in FOLDERS:
+        for marks in ({"nightly"}, {"ci", "nightly"}):
+            assert runs(test + ci, folder, marks | needs) == 0, folder
+        if not folder.startswith(GIVEN_PROGRAMS):
+            assert runs(test, folder, {"ci"} | needs) == 0, folder
+            assert runs(ci, folder, {"ci"} | needs) == 1, folder
+        if not folder.startswith(REAL_PROCESSES):
+            assert (runs(test, folder, needs), runs(ci, folder, needs)) == (1, 0), folder
 
 
-@pytest.mark.parametrize("folder", ["current", "kubernetes"])
-def test_tests_of_programs_that_are_given_by_path_run_only_on_request(folder: str) -> None:
-    assert not any(runs(goal, folder, set()) for goal in ("unit", "test-all", "soak"))
-
-
-def test_make_test_has_a_federation_and_needs_neither_peers_nor_root() -> None:
-    assert runs("test", "smoke", set()) == 1
-    assert not any(runs("test", folder, set()) for folder in WITH_PEERS)
-    assert not any(runs("test", folder, {mark}) for folder in FOLDERS for mark in ("peer", "netns"))
+@pytest.mark.ci
+def test_the_folders_that_ci_does_not_run_can_be_collected() -> None:
+    collected = {case.file for case in all_tests.collect(GIVEN_PROGRAMS)}
+    assert collected == {path for path in FILES if path.startswith(GIVEN_PROGRAMS)}
 
 
 def test_every_file_has_a_feature_and_every_part_of_a_feature_has_a_file() -> None:
-    files = [*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("tests/*/soak_*.py")]
-    paths = [str(path.relative_to(ROOT)) for path in files]
-    assert [path for path in paths if not features_of(path)] == [], "see tests/features.toml"
+    assert [path for path in FILES if not features_of(path)] == [], "see tests/features.toml"
     parts = itertools.chain.from_iterable(FEATURES.values())
-    assert [part for part in parts if not any(part in path for path in paths)] == []
+    assert [part for part in parts if not any(part in path for path in FILES)] == []
 
 
-@pytest.mark.parametrize("goal", ["test-all", "soak"])
-def test_a_feature_applies_to_every_run_of_pytest(goal: str) -> None:
-    calls = pytest_calls(f"{goal} FEATURE=dns")
-    assert {"--feature=dns" in arguments for arguments in calls} == {True}
+@pytest.mark.parametrize("goal", ["test", "ci", "test-all"])
+def test_each_tier_takes_a_feature(goal: str) -> None:
+    assert re.search(f"tiers {goal} +--feature=dns", make("--dry-run", goal, "FEATURE=dns"))
 
 
-@pytest.mark.slow
+def test_the_help_fits_on_one_screen_and_names_every_target() -> None:
+    lines = make("help").splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 110
+    targets = " ".join(re.findall(r"(?m)^\.PHONY: (.*)", (ROOT / "Makefile").read_text())).split()
+    assert set(targets) - set(re.findall(r"[\w-]+", " ".join(lines))) == {"help"}
+
+
+@pytest.mark.ci
 def test_make_check_finds_tests_by_import_by_name_and_by_the_files_that_they_read() -> None:
     expected = {
         "src/proconsul/raft/journal.py": "tests/unit/raft/test_journal.py",
@@ -109,7 +96,22 @@ def test_make_check_finds_tests_by_import_by_name_and_by_the_files_that_they_rea
 
 
 def test_every_file_with_tests_has_a_name_that_is_collected() -> None:
-    soak = {path for folder in WITH_PEERS for path in ROOT.glob(f"tests/{folder}/soak_*.py")}
-    others = {path for path in ROOT.glob("tests/**/*.py") if not path.match("test_*")} - soak
+    others = {path for path in ROOT.glob("tests/**/*.py") if not path.match("test_*")}
     others -= set(ROOT.glob("tests/golden/*/record_*.py"))  # run by hand, to rewrite recordings
-    assert [path for path in others if b"\ndef test_" in path.read_bytes()] == []
+    definition = re.compile(rb"\n(async )?def test_")
+    assert [path for path in others if definition.search(path.read_bytes())] == []
+
+
+def test_each_table_of_the_performance_page_has_a_benchmark() -> None:
+    sections = benchmarks.SECTION.findall(benchmarks.PAGE.read_text())
+    assert len(sections) > 10
+    assert set(sections) <= {*benchmarks.BENCHMARKS, *benchmarks.ENDURANCE}
+
+
+def test_a_benchmark_replaces_only_its_own_table() -> None:
+    other = "<!-- b -->\n| kept |\n<!-- end -->"
+    page = f"<!-- a -->\n| stale |\n<!-- end -->\n{other}"
+    renewed = benchmarks.with_table(page, "a", "starting\n| new |\ndone\n", "*caption*")
+    assert renewed == f"<!-- a -->\n\n| new |\n\n*caption*\n\n<!-- end -->\n{other}"
+    with pytest.raises(SystemExit, match="no table"):
+        benchmarks.with_table(page, "a", "starting\n", "*caption*")

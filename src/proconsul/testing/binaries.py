@@ -34,7 +34,7 @@ def current_consul() -> str:
     """Returns the path of a Consul of today, such as 1.16.4, from `PROCONSUL_CURRENT_CONSUL_BIN`."""
     path = shutil.which(os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", ""))
     if path is None:
-        missing("no current Consul: run make interop-current CONSUL=/path/to/consul")
+        missing("no current Consul: set PROCONSUL_CURRENT_CONSUL_BIN to its path")
     return str(Path(path).absolute())
 
 

@@ -1,1 +1,1 @@
-"""The programs around real libraries that `soak_real_programs.py` runs."""
+"""The programs around real libraries that `test_real_programs.py` runs."""

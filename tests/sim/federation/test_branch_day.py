@@ -1,7 +1,7 @@
 """A day of ordinary operation shows a branch no secret that works elsewhere (ADR 61).
 
-A whole day costs minutes of CPU time, so only the soak test lives through it. In the others, all clocks
-jump ahead between the busy stretches.
+A whole day costs minutes of CPU time, so all clocks jump ahead between the busy stretches.
+`make endurance NAME=branch-day` simulates every second.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import gzip
 import json
+import os
 import re
 import uuid
 from collections.abc import Callable, Sequence
@@ -112,27 +113,22 @@ class Day:
         self.federation.sleep(35)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_branch_learns_no_secret_on_a_quiet_day(federation: Federation) -> None:
     day = Day(federation, federation.add_branch)
     assert day.leaks(day.jump, ("peer", "rotate", "browse")) == {}
     assert "traffic" in day.wiretap.find({"own": b"price"})["own"]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_branch_learns_no_secret(federation: Federation) -> None:
     day = Day(federation, federation.add_branch)
-    assert day.leaks(day.jump) == {}
+    wait = federation.sleep if os.environ.get("PROCONSUL_WHOLE_DAY") else day.jump
+    assert day.leaks(wait) == {}
     assert {"traffic", "t1:backup.snap"} <= {*day.wiretap.find({"own": b"price"})["own"]}
 
 
-@pytest.mark.soak
-@pytest.mark.timeout(3600)
-def test_a_branch_learns_no_secret_in_86400_seconds(federation: Federation) -> None:
-    assert Day(federation, federation.add_branch).leaks(federation.sleep) == {}
-
-
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_full_member_learns_all_that_the_centre_stores(federation: Federation) -> None:
     day = Day(federation, federation.add_spoke)
     leaks = day.leaks(day.jump)

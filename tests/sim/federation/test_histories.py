@@ -1,4 +1,4 @@
-"""Random histories of whole federations (docs/explanation/simulation.md). `make histories` plays more."""
+"""Random histories of whole federations (docs/explanation/simulation.md). `make explore` plays more."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ SHRUNK = {
         "100000000 single single single:relay; cut_link dc2 dc1 one-way lasting +1"
     ),
 }
-SHRUNK_FOR_SOAK = {
+SHRUNK_NIGHTLY = {
     "the first relay loses its link to one spoke, and another spoke its link to that relay": (
         "100000000 single:relay single:relay single:spoke single:spoke;"
         " cut_link dc1 dc4 one-way lasting +15; cut_link dc3 dc1 one-way lasting +15"
@@ -95,7 +95,7 @@ WRONG_PASTS = {
 @pytest.mark.parametrize(
     "text",
     [
-        pytest.param(text, id=name, marks=pytest.mark.slow if number < 2 else pytest.mark.extended)
+        pytest.param(text, id=name, marks=pytest.mark.ci if number < 2 else pytest.mark.nightly)
         for number, (name, text) in enumerate(WRONG_PASTS.items())
     ],
 )
@@ -117,7 +117,7 @@ SHARED_KEYS = {
 @pytest.mark.parametrize(
     "steps",
     [
-        pytest.param(steps, marks=pytest.mark.extended if number else pytest.mark.slow)
+        pytest.param(steps, marks=pytest.mark.nightly if number else pytest.mark.ci)
         for number, steps in enumerate(SHARED_KEYS)
     ],
 )
@@ -130,11 +130,11 @@ def test_shared_keys_survive_restores_and_promotions(steps: str) -> None:
     assert ("sharing resumed" in outcome.counts) == SHARED_KEYS[steps]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "seed",
     [
-        seed if seed in SEEDS_IN_CI else pytest.param(seed, marks=pytest.mark.extended)
+        seed if seed in SEEDS_IN_CI else pytest.param(seed, marks=pytest.mark.nightly)
         for seed in SEEDS
     ],
 )
@@ -164,14 +164,14 @@ def test_the_text_in_a_report_repeats_the_history() -> None:
         assert History.parse(str(history)) == history
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "text",
     [
         *SHRUNK.values(),
-        *(pytest.param(text, marks=pytest.mark.soak) for text in SHRUNK_FOR_SOAK.values()),
+        *(pytest.param(text, marks=pytest.mark.nightly) for text in SHRUNK_NIGHTLY.values()),
     ],
-    ids=[*SHRUNK, *SHRUNK_FOR_SOAK],
+    ids=[*SHRUNK, *SHRUNK_NIGHTLY],
 )
 def test_a_fault_that_a_history_found_stays_fixed(text: str) -> None:
     outcome = play(History.parse(text))

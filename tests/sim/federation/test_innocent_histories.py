@@ -38,11 +38,8 @@ FURTHER = {
 @pytest.mark.parametrize(
     "text",
     [
-        *(pytest.param(text, id=name, marks=pytest.mark.slow) for name, text in IN_CI.items()),
-        *(
-            pytest.param(text, id=name, marks=pytest.mark.extended)
-            for name, text in FURTHER.items()
-        ),
+        *(pytest.param(text, id=name, marks=pytest.mark.ci) for name, text in IN_CI.items()),
+        *(pytest.param(text, id=name, marks=pytest.mark.nightly) for name, text in FURTHER.items()),
     ],
 )
 def test_the_federation_heals_by_itself(text: str) -> None:
@@ -56,7 +53,7 @@ def test_sixty_seeds_have_every_kind_of_step() -> None:
     assert kinds == INNOCENT_WEIGHTS.keys()
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 @pytest.mark.parametrize("authority", ["agents", "mesh"])
 def test_a_new_root_is_seen(federation: Federation, authority: str) -> None:
@@ -101,7 +98,7 @@ def test_a_boot_with_a_wrong_clock_changes_no_root(federation: Federation, year:
     assert s1.get("/v1/agent/connect/ca/leaf/web")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 @pytest.mark.parametrize("had_address", [False, True])
 def test_a_gateway_that_waits_for_its_agent_registers_the_present_address(
@@ -119,7 +116,7 @@ def test_a_gateway_that_waits_for_its_agent_registers_the_present_address(
     assert s1.get("/v1/agent/service/mesh-gateway")["Address"] == s1.address
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_client_that_leaves_is_a_warning_and_one_that_crashes_is_critical(
     federation: Federation,

@@ -1,6 +1,6 @@
 """Servers that enrol themselves as the Helm chart's do, through the accidents of a federation.
 
-A machine is their gateway here. `make interop-kubernetes` runs the chart itself.
+A machine is their gateway here. `tests/kubernetes` runs the chart itself.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def test_the_secret_of_a_revoked_invitation_is_worthless(
     assert not knows(s1, release.token)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
     federation: Federation, release: Release
 ) -> None:
@@ -136,7 +136,7 @@ def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
 
 
 @pytest.mark.parametrize(
-    "where", ["s1", pytest.param("consul-server-0", marks=pytest.mark.extended)]
+    "where", ["s1", pytest.param("consul-server-0", marks=pytest.mark.nightly)]
 )
 def test_a_revoked_server_keeps_no_token_and_the_others_replicate(
     federation: Federation, release: Release, where: str
@@ -219,7 +219,7 @@ def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
         assert not pod.http("GET", "/v1/catalog/nodes?dc=dc1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_promotion_and_the_status_know_which_servers_are_pods(
     federation: Federation, release: Release
 ) -> None:
@@ -268,7 +268,7 @@ def test_without_its_invitation_a_pod_needs_the_charts_token_and_ca(
     assert [(pod.data / "tls/agent.pem").exists() for pod in pods] == [False, False, True]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_a_pod_without_its_volume_rejoins_after_expiry_and_rotations(
     federation: Federation,
 ) -> None:
@@ -287,7 +287,7 @@ def test_a_pod_without_its_volume_rejoins_after_expiry_and_rotations(
     assert successor.get("/v1/kv/kept?stale&raw") == 1
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_scaling_from_five_to_three_is_no_fault_but_a_crash_is(
     federation: Federation, release: Release
 ) -> None:
@@ -312,7 +312,7 @@ def test_scaling_from_five_to_three_is_no_fault_but_a_crash_is(
     assert "consul-server-4" not in output
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_two_pods_without_volumes_rejoin_once_the_third_is_recovered(
     federation: Federation, release: Release
 ) -> None:

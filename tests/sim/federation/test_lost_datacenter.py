@@ -21,7 +21,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-soak = pytest.mark.soak
+nightly = pytest.mark.nightly
 
 Loss = Callable[[Machine], None]
 
@@ -119,12 +119,13 @@ ROLES = {"primary": "dc1", "secondary": "dc2", "promoted": "dc2", "former": "dc1
 LOSSES = (Machine.lose_state, lose_all_but_certificates, lose_data, replace_machine)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
-    "role", [role if role == "primary" else pytest.param(role, marks=soak) for role in ROLES]
+    "role", [role if role == "primary" else pytest.param(role, marks=nightly) for role in ROLES]
 )
 @pytest.mark.parametrize(
-    "loss", [loss if loss is replace_machine else pytest.param(loss, marks=soak) for loss in LOSSES]
+    "loss",
+    [loss if loss is replace_machine else pytest.param(loss, marks=nightly) for loss in LOSSES],
 )
 @starts_from(clients_in_both)
 def test_one_procedure_recovers_any_datacenter(
@@ -151,7 +152,7 @@ def test_one_procedure_recovers_any_datacenter(
     federation.server().run("tls ca rotate")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("procedure", [Federation.recover, start_empty_and_restore])
 @starts_from(three_servers_and_client)
 def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
@@ -172,12 +173,12 @@ def test_nobody_is_locked_out_after_a_power_failure_that_cost_all_state(
     assert (servers[0].data / "tls/ca.pem").read_text() == roots
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
-    "role", [role if role == "promoted" else pytest.param(role, marks=soak) for role in ROLES]
+    "role", [role if role == "promoted" else pytest.param(role, marks=nightly) for role in ROLES]
 )
 @pytest.mark.parametrize(
-    "loss", [Machine.lose_state, pytest.param(lose_all_but_certificates, marks=soak)]
+    "loss", [Machine.lose_state, pytest.param(lose_all_but_certificates, marks=nightly)]
 )
 @starts_from(clients_in_both)
 def test_an_empty_cluster_can_be_restored_in_any_role(
@@ -211,7 +212,7 @@ def test_an_empty_primary_founds_nothing_and_gives_other_machines_no_token(
     assert web.calls(api)
 
 
-@soak
+@nightly
 @starts_from(only_primary)
 def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     federation: Federation,
@@ -234,10 +235,14 @@ def test_founders_that_lost_their_state_do_not_begin_an_empty_cluster(
     assert_whole(federation, "dc2")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "loss",
-    [None, pytest.param(Machine.lose_disk, marks=soak), pytest.param(replace_machine, marks=soak)],
+    [
+        None,
+        pytest.param(Machine.lose_disk, marks=nightly),
+        pytest.param(replace_machine, marks=nightly),
+    ],
 )
 @starts_from(only_primary)
 def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
@@ -256,7 +261,7 @@ def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     assert_whole(federation, "dc1")
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_lacks(
     federation: Federation,
@@ -279,7 +284,7 @@ def test_a_primary_founds_no_second_cluster_in_a_datacenter_that_its_snapshot_la
     assert_whole(federation, "dc1")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(one_server)
 def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
@@ -295,8 +300,8 @@ def test_setup_names_the_remedy_if_the_primary_knows_no_address_to_join(
     federation.until(c1.is_ready)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("gateway_runs", [pytest.param(True, marks=soak), False])
+@pytest.mark.nightly
+@pytest.mark.parametrize("gateway_runs", [pytest.param(True, marks=nightly), False])
 def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     federation: Federation, gateway_runs: bool
 ) -> None:
@@ -330,7 +335,7 @@ def test_a_datacenter_that_was_removed_since_the_snapshot_gets_nothing(
     assert_whole(federation, "dc1")
 
 
-@soak
+@nightly
 @starts_from(clients_in_both)
 def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
     federation: Federation,
@@ -355,7 +360,7 @@ def test_a_deposed_primary_accepts_no_write_before_it_has_heard_of_that(
 @pytest.mark.parametrize("loss", [Machine.lose_state, replace_machine])
 @pytest.mark.parametrize("name", ["dc1", "dc2"])
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
-@soak
+@nightly
 @starts_from(clients_in_both)
 def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation: Federation, change: str, name: str, loss: Loss
@@ -370,8 +375,8 @@ def test_a_snapshot_with_a_retired_signer_is_restored_by_the_printed_remedy(
     federation.add(name, "new", "client")
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=soak)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", ["dc1", pytest.param("dc2", marks=nightly)])
 @starts_from(clients_in_both)
 def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_before_a_rotation(
     federation: Federation, name: str
@@ -387,7 +392,7 @@ def test_a_server_whose_certificate_has_expired_returns_with_a_snapshot_from_bef
     assert_whole(federation, name)
 
 
-@soak
+@nightly
 @starts_from(clients_in_both)
 def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
     federation: Federation,
@@ -412,7 +417,7 @@ def test_status_asks_to_repeat_a_recovery_whose_certificate_cannot_be_renewed(
     assert_whole(federation, "dc1")
 
 
-@soak
+@nightly
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
 @starts_from(clients_in_both)
 def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
@@ -435,7 +440,7 @@ def test_status_asks_to_repeat_a_recovery_that_the_survivors_refuse_later(
     assert_whole(federation, "dc1")
 
 
-@soak
+@nightly
 @pytest.mark.parametrize("loss", [Machine.lose_state, Machine.lose_disk])
 @pytest.mark.parametrize("change", ["rotation", "revocation"])
 @starts_from(server_and_client)
@@ -458,7 +463,7 @@ def test_a_single_datacenter_recovers_from_a_snapshot_with_a_retired_signer(
     federation.add("dc1", "new", "client")
 
 
-@soak
+@nightly
 def test_clients_find_a_server_with_a_new_name_and_address(federation: Federation) -> None:
     s1, _, c2 = federation.add_datacenter("dc1", s1="server", c1="client", c2="client")
     snapshot = save(federation, "dc1")
@@ -473,7 +478,7 @@ def test_clients_find_a_server_with_a_new_name_and_address(federation: Federatio
 
 
 @pytest.mark.parametrize("loss", [Machine.lose_disk, replace_machine])
-@soak
+@nightly
 @starts_from(server_and_client)
 def test_clients_with_a_newer_gossip_key_take_that_of_their_server(
     federation: Federation, loss: Loss
@@ -505,7 +510,7 @@ def test_a_revoked_machine_gets_no_new_gossip_key(federation: Federation) -> Non
     assert key not in (c1.data / "serf/local.keyring").read_text()
 
 
-@soak
+@nightly
 def test_a_whole_federation_is_rebuilt_from_snapshots_alone(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server", s2="server", s3="server", gw1="gateway")
     federation.add_datacenter("dc2", t1="server", t2="server", t3="server", gw2="gateway")
@@ -519,7 +524,7 @@ def test_a_whole_federation_is_rebuilt_from_snapshots_alone(federation: Federati
     federation.server().run("tls ca rotate")
 
 
-@soak
+@nightly
 @starts_from(clients_in_both)
 def test_the_snapshot_of_a_secondary_suffices_if_nothing_else_is_left(
     federation: Federation,
@@ -551,7 +556,7 @@ def test_setup_starts_no_second_cluster_and_replaces_no_state(federation: Federa
     assert federation.until(lambda: s1.get("/v1/kv/kept?raw")) == 2
 
 
-@soak
+@nightly
 @starts_from(one_server)
 def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> None:
     (s1,) = federation.of("dc1")
@@ -562,7 +567,7 @@ def test_a_snapshot_of_another_federation_is_refused(federation: Federation) -> 
     assert "another federation" in s1.set_up(f"-from-snapshot {foreign}").output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(only_primary)
 def test_a_sole_datacenter_stops_expecting_others_to_confirm_its_recovery(
     federation: Federation, monkeypatch: pytest.MonkeyPatch

@@ -75,9 +75,7 @@ def roots_of(machine: Machine) -> dict[str, bool]:
             change,
             recover,
             name,
-            marks=pytest.mark.slow
-            if (change, name) == (promotion, "dc2")
-            else pytest.mark.extended,
+            marks=pytest.mark.ci if (change, name) == (promotion, "dc2") else pytest.mark.nightly,
         )
         for change in (promotion, two_rotations, pruned_rotation)
         for recover in (restore, rebuild)
@@ -139,7 +137,7 @@ def test_a_replaced_root_does_not_become_active_again(
     assert not roots_of(s1)[first]
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(separate_gateways)
 def test_a_quorum_that_is_recovered_from_an_old_log_keeps_the_roots(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -178,7 +176,7 @@ def test_a_primary_refutes_other_roots_once_its_recovery_is_over(
     assert context.membership.current.mesh.roots == own.roots
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("away_s", [10, 70])
 @starts_from(separate_gateways)
 def test_a_primary_that_is_rebuilt_alone_learns_the_roots_at_the_first_contact(

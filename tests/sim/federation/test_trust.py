@@ -50,8 +50,8 @@ def test_a_snapshot_from_before_a_rotation_changes_no_root(federation: Federatio
     assert _settles(federation) == root
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.soak)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("servers", [1, pytest.param(3, marks=pytest.mark.nightly)])
 @starts_from(only_primary)
 def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     federation: Federation, servers: int
@@ -74,10 +74,14 @@ def test_a_datacenter_returns_after_it_has_missed_two_rotations(
     assert _settles(federation) == root
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "ahead",
-    ["s1", pytest.param("t1", marks=pytest.mark.soak), pytest.param("", marks=pytest.mark.soak)],
+    [
+        "s1",
+        pytest.param("t1", marks=pytest.mark.nightly),
+        pytest.param("", marks=pytest.mark.nightly),
+    ],
 )
 @starts_from(two_datacenters)
 def test_two_primaries_that_have_both_rotated_agree_on_one_root(
@@ -96,7 +100,7 @@ def test_two_primaries_that_have_both_rotated_agree_on_one_root(
     assert _settles(federation) in roots
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation: Federation,
@@ -111,7 +115,7 @@ def test_a_primary_that_has_lost_its_signer_gets_one_from_a_secondary(
     federation.add("dc1", "c1", "client")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federation) -> None:
     s1, _ = federation.of("dc1")
@@ -126,7 +130,7 @@ def test_the_operator_replaces_a_root_whose_keys_are_all_lost(federation: Federa
     assert _settles(federation) != root
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_former_primary_accepts_the_servers_that_its_successor_has_enrolled(
     federation: Federation,
@@ -143,7 +147,7 @@ def test_a_former_primary_accepts_the_servers_that_its_successor_has_enrolled(
     _settles(federation)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_three_founders_meet_although_the_first_knows_no_other(federation: Federation) -> None:
     line = federation.invite("dc2", "-servers 3")
@@ -156,7 +160,7 @@ def test_three_founders_meet_although_the_first_knows_no_other(federation: Feder
     _settles(federation)
 
 
-@pytest.mark.soak
+@pytest.mark.nightly
 @starts_from(server_and_client)
 def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Federation) -> None:
     s1, c1 = federation.of("dc1")
@@ -172,7 +176,7 @@ def test_the_operator_restarts_a_rotation_whose_new_key_is_lost(federation: Fede
     assert _settles(federation) != root
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["t1", "s1"], ids=["secondary", "primary"])
 @starts_from(two_datacenters)
 def test_a_disk_from_before_both_rotations_returns_by_itself(
@@ -196,7 +200,7 @@ def test_a_disk_from_before_both_rotations_returns_by_itself(
         assert "is readmitted" in successes  # Only a revocation ends a key.
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_a_skipped_datacenter_accepts_a_server_that_a_retired_signer_has_listed_since(
     federation: Federation,
@@ -212,7 +216,7 @@ def test_a_skipped_datacenter_accepts_a_server_that_a_retired_signer_has_listed_
     _settles(federation)
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @starts_from(only_primary)
 def test_the_status_names_the_commands_that_readmit_a_disk_that_knows_no_other_datacenter(
     federation: Federation,

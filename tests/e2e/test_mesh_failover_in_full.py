@@ -32,7 +32,13 @@ from tests.e2e.mesh_failures import (
     silent_instances,
 )
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.peer,
+    pytest.mark.timeout(300),
+    pytest.mark.nightly,
+    pytest.mark.alone,
+]
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 CALL_INTERVAL_S = 0.05

@@ -1,6 +1,6 @@
 """Concurrent writes through a client and a follower, while the logs' disk is frozen.
 
-With `CONSUL=path`, as in the release check, the client is that Consul. Otherwise it is ours.
+With `CONSUL=path`, the client is that Consul. Otherwise it is ours.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ import pytest
 
 from tests.interop.agent_support import OURS, Agents, current, until
 from tests.support.audit_support import find_events
+
+pytestmark = pytest.mark.nightly
 
 ROOT = "5ec2e700-0000-4000-8000-000000000000"
 ACL = {

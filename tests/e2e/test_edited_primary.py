@@ -23,7 +23,7 @@ from proconsul.testing.worlds import (
 from tests.e2e.e2e_support import measured, settles
 from tests.e2e.role_changes import CallingMesh, edit_primary, hosts_of, restart_with
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
 
 
 def test_survivors_keep_calling_and_the_former_primary_returns(worlds: Worlds) -> None:
@@ -88,6 +88,7 @@ def _start_dc2_alone(world: World, acl: AclSpec) -> None:
     world.start_envoy(gateway)
 
 
+@pytest.mark.timed
 def test_a_running_datacenter_that_becomes_a_secondary_loses_no_local_call(worlds: Worlds) -> None:
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:

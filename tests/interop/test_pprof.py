@@ -1,4 +1,4 @@
-"""Go's own `pprof` fetches and reads the profiles of an agent (`make soak`)."""
+"""Go's own `pprof` fetches and reads the profiles of an agent."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready
 from tests.support import peers
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,8 @@
 """Every event, under calls of every protocol on every path, on a near link, a far one and a tunnel.
 
-`make calls` runs this. It sets `PROCONSUL_CALLS_ON=current-consul` to measure Consul, which made no promise,
-so that only an error of the test itself fails. `PROCONSUL_CALLS_EVERYWHERE` runs each event in all layouts.
+`PROCONSUL_CALLS_ON=current-consul` measures Consul, which made no promise, so that only an error of the test
+itself fails. `PROCONSUL_CALLS_EVERYWHERE` runs each event in all layouts. Each layout has its own world, so
+`make test-all` runs the layouts concurrently.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from tests.e2e.calls.events import EVENTS
 from tests.e2e.calls.plan import LAYOUTS, Layout, layouts_of
 from tests.e2e.calls.trial import RESULTS, Event, Trials, explain
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.nightly]
 
 SOFTWARE = Software(os.environ.get("PROCONSUL_CALLS_ON", "proconsul"))
 CASES = [
-    pytest.param(layout, event, id=f"{layout}-{event.name}")
+    pytest.param(
+        layout, event, id=f"{layout}-{event.name}", marks=pytest.mark.xdist_group(str(layout))
+    )
     for layout in LAYOUTS
     for event in EVENTS.values()
     if layout in layouts_of(event.name) or "PROCONSUL_CALLS_EVERYWHERE" in os.environ

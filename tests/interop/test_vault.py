@@ -26,7 +26,12 @@ from tests.support.authority_support import Datacenter, accepted, made_primary, 
 from tests.support.certs import TestAuthority
 from tests.support.vault_support import GUIDE, Vault
 
-pytestmark = [*needs_consul, pytest.mark.timeout(300), pytest.mark.deadline(60)]
+pytestmark = [
+    *needs_consul,
+    pytest.mark.timeout(300),
+    pytest.mark.deadline(60),
+    pytest.mark.nightly,
+]
 
 (STORAGE_RULES,) = re.findall(r"```hcl\n(key_prefix[^`]*)", GUIDE.read_text(encoding="utf-8"))
 

@@ -1,4 +1,4 @@
-"""How fast the console is. `make soak` prints the figures, which need a quiet machine."""
+"""How fast the console is. `make test-all` prints the figures, which need a quiet machine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proconsul.testing.worlds import World
 from tests.e2e.console_browser import Console, chromium, tab
 from tests.e2e.console_world import SERVICES, register_many, shop
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly, pytest.mark.alone]
 
 NOTE_FIRST_PICTURE = """window.firstPicture = new Promise((resolve) => {
   const look = () =>

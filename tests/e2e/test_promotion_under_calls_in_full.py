@@ -27,7 +27,7 @@ from proconsul.testing.worlds import (
 from tests.e2e.e2e_support import QUIET_MACHINE, command, leader_of, settles
 from tests.e2e.role_changes import CallingMesh, hosts_of, promote
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.nightly]
 
 ALL = ("dc1", "dc2", "dc3")
 HOLDING = "holding shared writes back"
@@ -127,7 +127,11 @@ def test_killed_leaders_cost_no_call(mesh: CallingMesh, phases: list[tuple[str, 
             proof.ready(mesh.world, 120)
 
 
-@pytest.mark.parametrize("line", ["", COMMITTED], ids=["undisturbed", "leader-killed"])
+@pytest.mark.parametrize(
+    "line",
+    [pytest.param("", marks=pytest.mark.timed), COMMITTED],
+    ids=["undisturbed", "leader-killed"],
+)
 def test_a_forced_promotion_and_the_return_of_the_primary(mesh: CallingMesh, line: str) -> None:
     world = mesh.world
     network = mesh.world.network

@@ -1,4 +1,4 @@
-"""PostgreSQL stays available while members of its cluster and servers of ours die (`make soak`)."""
+"""PostgreSQL stays available while members of its cluster and servers of ours die."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.interop.agent_support import AgentProcess, Agents, until
 from tests.interop.patroni_support import crash, leader, member, registered
 from tests.interop.programs_support import SERVER
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from proconsul.dev.spec import (
 from proconsul.testing.worlds import NetnsNetwork, World, Worlds
 from tests.e2e.e2e_support import QUIET_MACHINE, counter
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
 
 LARGE = "/v1/kv/large/?recurse&dc=dc1"
 
@@ -75,6 +75,7 @@ def test_gossip_suspects_nobody_when_all_connections_are_forgotten(worlds: World
             assert counter(world, host, "consul.federation.packet_conn.replaced")
 
 
+@pytest.mark.timed
 def test_consul_fills_a_grown_window_and_responds_on_a_replacement(worlds: Worlds) -> None:
     datacenters = DatacenterSpec("dc1", software=Software.CONSUL), DatacenterSpec("dc2")
     network = NetnsNetwork()

@@ -1,0 +1,1 @@
+"""Runs the tests of `make test`, `make ci` and `make test-all` (ADR 100)."""

@@ -1,0 +1,132 @@
+"""The stages of `make test` and `make ci`. A failure stops nothing, so that it hides no later failure."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from scripts.tiers import results
+from scripts.tiers.processes import (
+    PYTEST,
+    SIMULATIONS,
+    Command,
+    LoggedProcess,
+    Queue,
+    Stopwatch,
+    run_queues,
+)
+from tests.support.tiers import REAL_PROCESSES
+
+Stage = Sequence[Queue]
+"""The queues of a stage run concurrently. The next stage starts when all have ended."""
+
+IN_TEST = "not ci and not nightly"
+IN_CI = "ci and not nightly"
+SHARDS = {
+    "federations": ["tests/sim/federation"],
+    "servers": ["tests/unit/server", "tests/unit/federation", "tests/unit/enrolment"],
+    "protocols": ["tests/unit/raft", "tests/unit/rpc", "tests/unit/peering", "tests/unit/mesh"],
+}
+"""Each shard is one process. Under xdist, all would import all tests and build the same federations."""
+_BY_FILE = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder", "--timeout=300")
+"""Tests with whole agents wait more than they compute, so three fit on two cores."""
+_DOTS = re.compile(r"(?m)^[.sxXFE]+ *\[ *\d+%\]\n")
+_NO_TESTS_COLLECTED = 5
+
+
+def of_test(extra: Sequence[str]) -> list[Stage]:
+    """Returns the stages of `make test`. Each run of pytest also gets the arguments `extra`."""
+    others = _ignoring([folder for folders in SHARDS.values() for folder in folders])
+    shards = [
+        Command(name, _without_peers(IN_TEST, "-n0", *paths, *extra), is_reproducible=True)
+        for name, paths in (SHARDS | {"others": others}).items()
+    ]
+    return [[_lint("ruff")], [Queue(shards, slots=len(shards))]]
+
+
+def of_ci(extra: Sequence[str]) -> list[Stage]:
+    """Returns the stages that `make ci` adds."""
+    units = _without_peers(IN_CI, "-n0", *_ignoring(SIMULATIONS), *extra)
+    simulations = _without_peers(IN_CI, "-n2", "--timeout=900", *SIMULATIONS, *extra)
+    beside_interop = [
+        Command("units", units, is_reproducible=True),
+        Command("simulations", ["nice", *simulations], is_reproducible=True),
+    ]
+
+    def with_peers(name: str, marks: str, *arguments: str) -> Queue:
+        return Queue(
+            [Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])]
+        )
+
+    return [
+        [_lint("console")],
+        [_lint("types"), _lint("python")],
+        [with_peers("interop", IN_CI, *_BY_FILE, "tests/interop"), Queue(beside_interop)],
+        [with_peers("e2e", f"{IN_CI} and not alone", *_BY_FILE, "tests/e2e")],
+        [with_peers("e2e-alone", f"{IN_CI} and alone", "-p", "no:xdist", "tests/e2e")],
+    ]
+
+
+def _lint(name: str) -> Queue:
+    return Queue([Command(f"lint-{name}", ["scripts/lint", name])])
+
+
+def _ignoring(folders: Sequence[str]) -> list[str]:
+    return [f"--ignore={folder}" for folder in folders]
+
+
+def _without_peers(marks: str, *arguments: str) -> list[str]:
+    options = ["--dist", "worksteal", "--timeout=300", "-m", marks]
+    return [*PYTEST, *options, *_ignoring(REAL_PROCESSES), *arguments]
+
+
+def run(target: str, stages: Sequence[Stage]) -> int:
+    """Prints progress, each command's output when it ends, and one last line. Returns the exit status."""
+    with tempfile.TemporaryDirectory() as directory:
+        report = StageReport(target, Path(directory))
+        for stage in stages:
+            run_queues(stage, report.start, report.finish, report.show_progress)
+        return report.conclude()
+
+
+class StageReport:
+    """Starts the commands of one make target, and prints what becomes of them."""
+
+    def __init__(self, target: str, directory: Path) -> None:
+        self._target = target
+        self._directory = directory
+        self._journal = directory / "results.jsonl"
+        self._stopwatch = Stopwatch(10 if target == "test" else 30)
+        self._failed: list[str] = []
+
+    def start(self, command: Command) -> LoggedProcess:
+        journal = [f"--journal={self._journal}"] if "pytest" in command.arguments else []
+        return LoggedProcess(command, self._directory / command.name, journal)
+
+    def finish(self, process: LoggedProcess, status: int) -> None:
+        """A feature or `-k` need not select a test in each run of pytest."""
+        name = process.command.name
+        is_empty = status == _NO_TESTS_COLLECTED and "pytest" in process.command.arguments
+        has_passed = status == 0 or is_empty
+        print(_DOTS.sub("", process.log.read_text(errors="replace")), end="")
+        print(f"{self._target}: {name} {'passed' if has_passed else 'FAILED'}")
+        if not has_passed:
+            self._failed.append(name)
+
+    def show_progress(self, running: list[str]) -> None:
+        if self._stopwatch.is_due():
+            counts = results.counts(results.read(self._journal))
+            print(f"{self._target}: {counts} after {self._stopwatch}; running {', '.join(running)}")
+
+    def conclude(self) -> int:
+        recorded = results.read(self._journal)
+        for result in recorded:
+            if result.outcome == "failed":
+                print(f"{self._target}: failed: {result.test}")
+        verdict = f"FAILED in {', '.join(self._failed)}" if self._failed else "passed"
+        if not recorded and not self._failed:
+            verdict = "FAILED, because no test was selected"
+        print(f"{self._target}: {verdict}: {results.counts(recorded)} in {self._stopwatch}")
+        return 0 if verdict == "passed" else 1

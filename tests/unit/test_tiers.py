@@ -1,0 +1,178 @@
+"""The tiers report as passed only what has passed, and `make test-all` resumes (ADR 100)."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts.tiers import plan, stages
+from scripts.tiers.plan import Batch, Case, Duration, Lane
+from scripts.tiers.processes import Command, Queue
+from scripts.tiers.results import Result
+from scripts.tiers.summary import Summary
+
+ROOT = Path(__file__).resolve().parents[2]
+TESTS = """
+import os, pathlib, signal, time, pytest
+pytestmark = [pytest.mark.nightly, pytest.mark.peer]
+
+def test_good():
+    with open("build/runs", "a") as file:
+        file.write("x")
+
+def test_teardown(request):
+    request.addfinalizer(lambda: os.stat("fix"))
+
+@pytest.mark.given("CONSUL")
+def test_later_consul(): pass
+
+def test_interrupt():
+    if not os.path.exists("build/interrupted"):
+        pathlib.Path("build/interrupted").touch()
+        os.kill(os.getppid(), signal.SIGTERM)
+        time.sleep(600)
+
+def test_crash():
+    if not os.path.exists("fix"):
+        os._exit(0)
+"""
+
+
+def commit(files: dict[str, str]) -> str:
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+    git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=0"]
+    for arguments in (["init", "-q"], ["add", "."], ["commit", "-qm", f"Add {', '.join(files)}"]):
+        subprocess.run([*git, *arguments], check=True)
+    return subprocess.check_output(["git", "rev-parse", "HEAD"], text=True)[:10]
+
+
+def run_all(*arguments: str) -> tuple[int, str]:
+    """Runs the command of `make test-all` in the current directory, with the few plugins that it needs."""
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(ROOT),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "PYTEST_PLUGINS": "pytest_timeout,tests.support.tiers,tests.support.required",
+        "PROCONSUL_REQUIRE_PEERS": "1",
+    }
+    command = [sys.executable, "-m", "scripts.tiers", "test-all", *arguments]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.fixture
+def first_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.chdir(tmp_path)
+    ignored = "build\n__pycache__\n.pytest_cache\n"
+    files = {".gitignore": ignored, "pytest.ini": "", "tests/durations.tsv": ""}
+    return commit(files | {"tests/e2e/test_a.py": TESTS})
+
+
+@pytest.mark.ci
+def test_a_run_resumes_after_an_interrupt_and_after_a_fix(first_commit: str) -> None:
+    status, output = run_all()
+    assert status == 1
+    assert output.endswith("1 passed, 1 failed, 1 skipped, 2 not run\n")
+
+    status, output = run_all()
+    assert status == 1
+    assert f"1 of 5 tests have passed on {first_commit}, and are left out" in output
+    assert "- needs `make test-all CONSUL=path`\n    - `tests/e2e/test_a.py::test_later" in output
+    assert "test_teardown`: FileNotFoundError" in output
+    assert "test_crash`: pytest ended with status 0" in output
+
+    fix = commit({"fix": ""})
+    assert "0 of 5 tests have passed" in run_all("--estimate")[1]
+    status, output = run_all(f"--since={first_commit}")
+    assert status == 0
+    assert f"- {fix} Add fix (2 passed)" in output
+    assert f"test_teardown` failed on {first_commit}, and passed on {fix}" in output
+    assert Path("build/runs").read_text() == "x"
+
+    Path("fix").write_text("not committed")
+    assert f"0 of 5 tests have passed on {fix}+changes." in run_all("--estimate")[1]
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("first_commit")
+@pytest.mark.parametrize(
+    ("folder", "marks", "complaint"),
+    [
+        ("unit", "pytest.mark.netns", "needs root or a peer"),
+        ("unit", "pytest.mark.peer", "needs root or a peer"),
+        ("interop", "", "needs root or a peer"),
+        ("unit", "pytest.mark.ci, pytest.mark.given('CONSUL')", "needs a program that CI lacks"),
+        ("current", "pytest.mark.ci", "needs a program that CI lacks"),
+    ],
+)
+def test_a_tier_that_cannot_run_a_test_is_refused(folder: str, marks: str, complaint: str) -> None:
+    commit(
+        {f"tests/{folder}/test_b.py": f"import pytest\npytestmark = [{marks}]\ndef test_b(): ..."}
+    )
+    status, output = run_all("--estimate")
+    assert status == 1
+    assert f"test_b.py::test_b {complaint}" in output
+
+
+def test_a_failing_stage_hides_no_later_one(capsys: pytest.CaptureFixture[str]) -> None:
+    statuses = {"first": 1, "second": 0, "third": 5}
+    commands = [
+        Command(name, ["sh", "-c", f"echo {name} ran; exit {n}"]) for name, n in statuses.items()
+    ]
+    assert stages.run("ci", [[Queue([command])] for command in commands]) == 1
+    output = capsys.readouterr().out
+    assert "third ran" in output
+    assert output.splitlines()[-1].startswith("ci: FAILED in first, third: ")
+
+
+@pytest.mark.parametrize(
+    ("history", "since", "outcome"),
+    [
+        ("A passed", [], "not run"),
+        ("A passed", ["A", "B"], "passed"),
+        ("A failed, B passed", ["A", "B"], "passed"),
+        ("A passed, B failed", ["A", "B"], "failed"),
+        ("B failed, B skipped", [], "failed"),
+        ("B skipped, B passed", [], "passed"),
+        ("B+changes.1 passed", ["A", "B"], "not run"),
+    ],
+)
+def test_the_last_accepted_result_decides(history: str, since: list[str], outcome: str) -> None:
+    runs = (run.split() for run in history.split(", "))
+    journal = [Result("test", result, revision=revision) for revision, result in runs]
+    summary = Summary(["test"], journal, "B", since)
+    assert summary.with_outcome(outcome) == ["test"]
+    assert summary.has_passed == (outcome == "passed")
+
+
+def test_the_longest_file_goes_first_and_short_ones_share_a_process() -> None:
+    seconds = {"a": 10, "b": 500, "c": 20, "d": 900}
+    cases = [Case(f"tests/e2e/{name}::test", Lane.WAITING) for name in seconds]
+    durations = {
+        (case.file, case.lane): Duration(1, seconds[case.file[-1]], 1, "") for case in cases
+    }
+    batches = plan.batches_of(Lane.WAITING, cases, durations)
+    assert ["".join(file[-1] for file in batch.files) for batch in batches] == ["d", "b", "ac"]
+
+
+def test_concurrency_saves_waiting_but_no_computing() -> None:
+    waiting = {Lane.WAITING: [Batch(seconds=100, cpu_s=0)] * 4 * plan.CORES}
+    computing = {Lane.WAITING: [Batch(seconds=100, cpu_s=100)] * 4 * plan.CORES}
+    assert plan.estimate_s(waiting, jobs=4 * plan.CORES) == 100
+    assert plan.estimate_s(computing, jobs=4 * plan.CORES) == 400
+
+
+def test_a_file_keeps_its_duration_until_all_its_tests_have_run() -> None:
+    cases = [Case(test, Lane.WAITING) for test in ("a::1", "a::2", "b::1", "b::2")]
+    old = {(file, Lane.WAITING): Duration(2, 60, 6, "guess") for file in ("a", "b", "deleted")}
+    results = [Result(test, "passed", seconds=5, cpu_s=1) for test in ("a::1", "a::2", "b::1")]
+    assert plan.renew_durations(old, cases, results) == {
+        ("a", Lane.WAITING): Duration(2, 10, 2, "measured"),
+        ("b", Lane.WAITING): Duration(2, 60, 6, "guess"),
+    }
