@@ -62,6 +62,8 @@ class Site:
     """`People.removed` when the site was last present."""
     closed_tokens: set[str] = field(default_factory=set)
     """Likewise `People.closed`."""
+    total_cutoffs: int = 0
+    """Likewise `People.total_cutoffs`."""
     snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
 
 
@@ -126,7 +128,7 @@ class Calls:
                 self._review(route, connection)
 
     def _review(self, route: Route, connection: Connection) -> None:
-        """Follows "Open connections" in docs/tutorials/mesh.md."""
+        """Follows "Open connections" in docs/how-to/mesh.md."""
         has_namesakes = self._allows_namesake(route)
         if self._has_expelled_caller(route):
             connection.must_end = "its caller was withdrawn, revoked or removed"

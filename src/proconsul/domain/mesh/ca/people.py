@@ -3,23 +3,35 @@
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
-from proconsul.domain.options import WriteRequest
+from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
+
+CONFIRMATION_S = 10
+"""How long a site has to confirm a removal. One removal may wait for another, and both must fit into 30 s."""
 
 
 class CertifiedPerson(Struct, frozen=True):
-    """The leaves that one datacenter has signed for a person. It outlasts her tokens, until her removal."""
+    """The leaves and tokens that one datacenter has issued to a person. It lasts until her removal."""
 
     name: str
     identities: tuple[str, ...] = ()
     """The folded names, or only `*` if there are too many."""
     auth_methods: tuple[str, ...] = ()
     signed_in_ns: int = 0
-    """When the newest token that has got a leaf was created."""
+    """The latest creation time of the tokens that were issued here, or have got a leaf here."""
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
+
+    def with_token(self, token: ACLToken) -> CertifiedPerson:
+        return replace(
+            self,
+            auth_methods=tuple(sorted({*self.auth_methods, token.auth_method} - {""})),
+            signed_in_ns=max(self.signed_in_ns, token.created_ns),
+        )
 
 
 CERTIFIED_PEOPLE = Record("certified-person", CertifiedPerson)
@@ -66,9 +78,17 @@ class PersonRemovalReport(GoStruct, frozen=True):
     """The datacenters with servers that do not enforce the removal."""
 
 
-class BranchCutoffRequest(WriteRequest, frozen=True):
-    """A branch reports that it has signed leaves for the person who was removed at `at_ns`."""
+class CertifiedRequest(QueryOptions, frozen=True):
+    """The request of `People.Certified`, about the person who was removed at `at_ns`."""
 
     datacenter: str = ""
     name: str = ""
     at_ns: int = 0
+
+
+class CertifiedIdentities(GoStruct, frozen=True):
+    """The identities for which a datacenter may have signed leaves of a removed person."""
+
+    identities: tuple[str, ...] = ()
+    is_final: bool = False
+    """True if it knows of the removal, and therefore signs no more for her earlier tokens."""
