@@ -15,7 +15,6 @@ import os
 import selectors
 import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +24,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.http_load import Connection
+from proconsul.dev.waiting import until
+from proconsul.dev.world import World
 
 ROOT = Path(__file__).parents[1]
 OURS = str(Path(sys.executable).parent / "proconsul")
@@ -42,31 +43,29 @@ class Cluster:
 
     def leader(self) -> str:
         """The leader's host, once one says so and takes a write."""
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
-            for host in self.hosts:
-                try:
-                    with socket.create_connection((host, HTTP_PORT), 2) as sock:
-                        connection = Connection(sock)
-                        connection.send("GET", "/v1/status/leader")
-                        status, _, body = connection.receive()
-                        leader = json.loads(body).rpartition(":")[0] if status == 200 else ""
-                        if leader != host:
-                            continue
-                        connection.send("PUT", "/v1/kv/bench/start", VALUE)
-                        if connection.receive()[0] == 200:
-                            return host
-                except OSError:
-                    continue
-            time.sleep(0.1)
-        raise SystemExit(f"no leader among {', '.join(self.hosts)}")
+        what = f"a leader among {', '.join(self.hosts)}"
+        return until(lambda: next(filter(_leads, self.hosts), ""), what, START_S, 0.1, accept=bool)
+
+
+def _leads(host: str) -> bool:
+    try:
+        with socket.create_connection((host, HTTP_PORT), 2) as sock:
+            connection = Connection(sock)
+            connection.send("GET", "/v1/status/leader")
+            status, _, body = connection.receive()
+            if status != 200 or json.loads(body).rpartition(":")[0] != host:
+                return False
+            connection.send("PUT", "/v1/kv/bench/start", VALUE)
+            return connection.receive()[0] == 200
+    except OSError:
+        return False
 
 
 @contextmanager
 def cluster(program: str, network: str, data: Path, servers: int = 3) -> Iterator[Cluster]:
     """`servers` servers at `network`.1 and so on."""
     hosts = tuple(f"{network}.{number}" for number in range(1, servers + 1))
-    with ExitStack() as stack:
+    with World.empty(data) as world:
         for host in hosts:
             config = {
                 "server": True, "bootstrap_expect": servers, "node_name": f"s{host[-1]}",
@@ -75,14 +74,7 @@ def cluster(program: str, network: str, data: Path, servers: int = 3) -> Iterato
                 "ports": {"dns": -1}, "performance": {"raft_multiplier": 1},
                 "limits": {"http_max_conns_per_client": 10000},
             }  # fmt: skip
-            path = data / f"{host}.json"
-            path.write_text(json.dumps(config))
-            process = subprocess.Popen(
-                [program, "agent", "-config-file", str(path)],
-                stdout=subprocess.DEVNULL, stderr=(data / f"{host}.err").open("wb"),
-            )  # fmt: skip
-            stack.callback(process.wait)
-            stack.callback(process.kill)
+            world.run_agent(f"agent-{host}", [program], config)
         yield Cluster(hosts)
 
 

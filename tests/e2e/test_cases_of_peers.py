@@ -15,17 +15,18 @@ import pytest
 
 from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Instance, Json, call, upstream
+from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
-from tests.e2e.mesh_cases import Case, assert_served_by, becomes
+from tests.e2e.mesh_cases import Case, assert_served_by
 from tests.e2e.nearest_deployment import resolve
-from tests.e2e.peered_clusters import Cluster, Pair, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import PeeringSide, PeeringSides, cluster_spec, peered_clusters
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")
-def pair(worlds: Worlds) -> Iterator[Pair]:
+def pair(worlds: Worlds) -> Iterator[PeeringSides]:
     with peered_clusters(worlds, cluster_spec(), cluster_spec()) as pair:
         yield pair
 
@@ -33,7 +34,7 @@ def pair(worlds: Worlds) -> Iterator[Pair]:
 class PeerCase:
     """The services of one test: `s1` calls from `here`, and `there` exports `s2`."""
 
-    def __init__(self, here: Cluster, there: Cluster, local: Case, remote: Case) -> None:
+    def __init__(self, here: PeeringSide, there: PeeringSide, local: Case, remote: Case) -> None:
         self.here = here
         self.there = there
         self.local = local
@@ -104,27 +105,27 @@ class PeerCase:
         return [self.here.client(host, port) for port in ports]
 
 
-def _case(here: Cluster, there: Cluster) -> Iterator[PeerCase]:
+def _case(here: PeeringSide, there: PeeringSide) -> Iterator[PeerCase]:
     with Case(there) as remote, Case(here) as local:
         yield PeerCase(here, there, local, remote)
 
 
 @pytest.fixture
-def case(pair: Pair) -> Iterator[PeerCase]:
+def case(pair: PeeringSides) -> Iterator[PeerCase]:
     """The acceptor calls the dialer, as in Consul's cases."""
     yield from _case(pair.east, pair.west)
 
 
 @pytest.fixture(params=["acceptor calls", "dialer calls"])
-def either(pair: Pair, request: pytest.FixtureRequest) -> Iterator[PeerCase]:
+def either(pair: PeeringSides, request: pytest.FixtureRequest) -> Iterator[PeerCase]:
     yield from _case(*pair.directions[request.param_index])
 
 
-def _gateway(side: Cluster) -> EnvoyAdmin:
+def _gateway(side: PeeringSide) -> EnvoyAdmin:
     return EnvoyAdmin(side.world.envoy_admin(side.world.gateways()[0]))
 
 
-def _connections(side: Cluster, cluster: str) -> int:
+def _connections(side: PeeringSide, cluster: str) -> int:
     """Counts the connections of the side's gateway to the clusters that match."""
     return sum(_gateway(side).stats(rf"^cluster\.{cluster}.*\.upstream_cx_total$").values())
 
@@ -145,7 +146,7 @@ def _is_split(case: PeerCase, client: Api) -> None:
     settles(both_answer)
 
 
-def test_case_cross_peer_control_plane_mgw(pair: Pair) -> None:
+def test_case_cross_peer_control_plane_mgw(pair: PeeringSides) -> None:
     pair.changes_flow()
     for side in (pair.east, pair.west):
         assert _connections(side, r"server\.primary\.peering") > 0
@@ -164,7 +165,10 @@ def test_case_cross_peers(either: PeerCase) -> None:
     allowed.reaches(case.s2, f"remote-{case.s2}")
     assert _connections(case.here, case.s2) > 0
     address = "127.0.0.1", denied.upstream_ports[case.s2]
-    becomes(lambda: case.here.world.network.connect(denied.host, address, 5).close(), None)
+    until(
+        lambda: case.here.world.network.connect(denied.host, address, 5).close(),
+        accept=equals(None),
+    )
     # The exporter's own service of that name is not the peer's.
     sources = [{"Name": case.s3, "Action": "allow"}]
     sources += [{"Name": case.s1, "Peer": case.there.peer, "Action": "deny"}]
@@ -175,7 +179,7 @@ def test_case_cross_peers(either: PeerCase) -> None:
     denied.reaches(case.s2, f"remote-{case.s2}")
     case.there.export(case.s2, on=False)
     denied.is_refused(case.s2)
-    becomes(partial(case.here.imported, case.s2), [])
+    until(partial(case.here.imported, case.s2), accept=equals([]))
 
 
 def test_case_cross_peers_http(either: PeerCase) -> None:
@@ -195,7 +199,7 @@ def test_case_cross_peers_http(either: PeerCase) -> None:
     identity = assert_served_by(allowed, f"remote-{case.s2}")["headers"]["x-forwarded-client-cert"]
     assert f"/svc/{case.s1}" in identity
     assert _status(allowed, "/admin") == 403
-    becomes(partial(_status, denied), 403)
+    until(partial(_status, denied), accept=equals(403))
     assert _status(denied, **{"x-forwarded-client-cert": identity}) == 403
 
 
@@ -263,9 +267,9 @@ def test_case_ingress_gateway_peering_failover(case: PeerCase) -> None:
     local = case.serve_here(case.s2, case.local.gateway_name)
     case.fail_over()
     (client,) = case.ingress("tcp", case.s2)
-    becomes(lambda: call(client)["name"], case.s2)
+    until(lambda: call(client)["name"], accept=equals(case.s2))
     local.kill()
-    becomes(lambda: call(client)["name"], f"remote-{case.s2}")
+    until(lambda: call(client)["name"], accept=equals(f"remote-{case.s2}"))
 
 
 def test_only_exported_services_are_found_and_only_under_the_peers_name(either: PeerCase) -> None:
@@ -275,7 +279,7 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
         case.remote.register({"Name": name, "ID": name, "Address": "192.0.2.7", "Port": 80})
     case.export(case.s2)
     look_up = partial(resolve, here.world, kind="A", label=here.home.label)
-    becomes(partial(look_up, f"{case.s2}.service.{here.peer}.peer"), "192.0.2.7")
+    until(partial(look_up, f"{case.s2}.service.{here.peer}.peer"), accept=equals("192.0.2.7"))
     assert look_up(f"{case.s3}.service.{here.peer}.peer") == "NXDOMAIN"
     assert look_up(f"{case.s2}.service") == "NXDOMAIN"
     query = {"Service": {"Service": case.s2, "Failover": {"Targets": [{"Peer": here.peer}]}}}
@@ -285,7 +289,7 @@ def test_only_exported_services_are_found_and_only_under_the_peers_name(either: 
 
 
 def test_a_deletion_ends_open_connections_and_removes_all_imports(
-    pair: Pair, case: PeerCase
+    pair: PeeringSides, case: PeerCase
 ) -> None:
     remote = f"remote-{case.s2}"
     case.serve_there(case.s2, case.s1, case.local.gateway_name)
@@ -306,13 +310,13 @@ def test_a_deletion_ends_open_connections_and_removes_all_imports(
         for connection in held:
             with suppress(ConnectionResetError):
                 assert connection.recv(1) == b""
-    becomes(lambda: pair.east.peering()["State"], "TERMINATED")
+    until(lambda: pair.east.peering()["State"], accept=equals("TERMINATED"))
     for side in (pair.east, pair.west):
-        becomes(partial(side.imported, "beacon"), [])
+        until(partial(side.imported, "beacon"), accept=equals([]))
         if side.home.software is Software.PROCONSUL:  # Consul ignores the peer here
-            becomes(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), [])
+            until(partial(side.primary.get, "/v1/catalog/nodes", peer=side.peer), accept=equals([]))
     pair.east.operator.delete(f"/v1/peering/{pair.east.peer}")
     for side in (pair.east, pair.west):
-        becomes(partial(side.operator.get, "/v1/peerings"), [])
+        until(partial(side.operator.get, "/v1/peerings"), accept=equals([]))
     pair.establish()
     caller.reaches(case.s2, remote)

@@ -12,15 +12,16 @@ from typing import Any
 import pytest
 
 from proconsul.dev.ports import free_port
+from tests.interop.agent_support import until
 from tests.interop.extension_support import Callees, teapot_module
-from tests.interop.test_envoy_sidecars import Connection, Mesh, status, status_on, wait
+from tests.interop.test_envoy_sidecars import Connection, Sidecars, status, status_on
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
 BROKEN = "this is not Lua"
 
 
-class ExtendedMesh(Mesh):
+class ExtendedSidecars(Sidecars):
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         super().__init__(stack, folder)
         self.callees = Callees(stack)
@@ -32,10 +33,10 @@ class ExtendedMesh(Mesh):
         self.api("PUT", "/v1/config", defaults("db", *extensions, **fields))
 
     def responds(self, code: int, path: str = "/") -> None:
-        wait(lambda: status(self.port, path) == code)
+        until(lambda: status(self.port, path) == code)
 
     def reports(self, text: str) -> None:
-        wait(lambda: text in str(self.api("GET", "/v1/agent/proxy-problems")))
+        until(lambda: text in str(self.api("GET", "/v1/agent/proxy-problems")), not_yet=(OSError,))
 
     def serve(self, name: str, port: int) -> None:
         self.application_port = port
@@ -47,13 +48,13 @@ def responding(code: int, **arguments: Any) -> Extension:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedMesh]:
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedSidecars]:
     with ExitStack() as stack:
-        yield ExtendedMesh(stack, tmp_path_factory.mktemp("extensions"))
+        yield ExtendedSidecars(stack, tmp_path_factory.mktemp("extensions"))
 
 
 @pytest.fixture
-def mesh(shared: ExtendedMesh) -> ExtendedMesh:
+def mesh(shared: ExtendedSidecars) -> ExtendedSidecars:
     """The status 202 shows that Envoy has nothing of an earlier test."""
     shared.callees.denies_all = False
     shared.extend(responding(202))
@@ -63,7 +64,7 @@ def mesh(shared: ExtendedMesh) -> ExtendedMesh:
     return shared
 
 
-def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) -> None:
+def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedSidecars) -> None:
     connection = mesh.established(mesh.port)
     name = 'call:streamInfo():dynamicMetadata():get("consul")["service"]'
     mesh.extend(lua(f'call:respond({{[":status"] = {name} == "web" and "201" or "500"}}, "")'))
@@ -73,11 +74,11 @@ def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedMesh) ->
     assert status_on(connection) == 200
 
 
-def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: ExtendedMesh) -> None:
+def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: ExtendedSidecars) -> None:
     denial = 'call:respond({[":status"] = "401"}, "")'
     script = f'call:body() if call:headers():get("key"):lower() ~= "right" then {denial} end'
     mesh.extend(lua(script, required=True))
-    wait(lambda: status(mesh.port, key="wrong") == 401)
+    until(lambda: status(mesh.port, key="wrong") == 401)
     assert status(mesh.port, key="right") == 200
     assert status(mesh.port) == 500
     with closing(Connection("127.0.0.1", mesh.port, timeout=20)) as connection:
@@ -85,7 +86,7 @@ def test_a_caller_cannot_pass_a_required_script_by_making_it_fail(mesh: Extended
         assert connection.getresponse().status == 500
 
 
-def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:
+def test_envoys_version_chooses_among_variants(mesh: ExtendedSidecars) -> None:
     old = responding(500, required=True) | {"EnvoyVersion": "< 1.30"}
     mesh.extend(old, responding(201, required=True) | {"EnvoyVersion": "~> 1.30"})
     mesh.responds(201)
@@ -95,7 +96,7 @@ def test_envoys_version_chooses_among_variants(mesh: ExtendedMesh) -> None:
 
 
 def test_a_wasm_module_runs_and_only_a_required_one_denies_without_its_file(
-    mesh: ExtendedMesh, tmp_path: Path
+    mesh: ExtendedSidecars, tmp_path: Path
 ) -> None:
     (tmp_path / "teapot.wasm").write_bytes(teapot_module())
     teapot = {"Local": {"Filename": str(tmp_path / "teapot.wasm")}}
@@ -111,7 +112,7 @@ def test_a_wasm_module_runs_and_only_a_required_one_denies_without_its_file(
     assert mesh.api("GET", "/v1/agent/proxy-problems") == {}
 
 
-def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedMesh) -> None:
+def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedSidecars) -> None:
     mesh.extend(authz("Http", {"URI": f"localhost:{mesh.callees.http_port}"}))
     mesh.responds(401, "/secret")
     mesh.responds(200)
@@ -125,7 +126,7 @@ def test_an_authorizer_decides_and_denies_while_it_is_missing(mesh: ExtendedMesh
     mesh.responds(403)
 
 
-def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedMesh) -> None:
+def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedSidecars) -> None:
     mesh.extend(lua(BROKEN), authz("Grpc", mesh.grpc))
     mesh.responds(402, "/secret")
     mesh.reports("builtin/lua is left out of public_listener")
@@ -134,14 +135,16 @@ def test_a_refused_script_does_not_keep_an_authorizer_away(mesh: ExtendedMesh) -
     mesh.reports("denies the calls")
 
 
-def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: ExtendedMesh) -> None:
+def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(
+    mesh: ExtendedSidecars,
+) -> None:
     mesh.extend(authz("Http"), Protocol="tcp")
     mesh.responds(0)
     mesh.reports("cannot check TCP")
     mesh.extend(Protocol="tcp")
     unchecked = mesh.established(mesh.port)
     mesh.extend(authz("Grpc", mesh.grpc), Protocol="tcp")
-    wait(lambda: status_on(unchecked) == 0)
+    until(lambda: status_on(unchecked) == 0)
     checked = mesh.established(mesh.port)
     mesh.callees.denies_all = True
     assert status(mesh.port) == 0
@@ -151,7 +154,7 @@ def test_a_tcp_authorizer_ends_the_connections_that_it_has_not_checked(mesh: Ext
 
 
 def test_a_patch_takes_effect_and_a_refused_one_does_not_freeze_intentions(
-    mesh: ExtendedMesh,
+    mesh: ExtendedSidecars,
 ) -> None:
     mesh.extend(override("inbound cluster-load-assignment", "/endpoints"))
     mesh.responds(503)
@@ -166,7 +169,7 @@ def test_a_patch_takes_effect_and_a_refused_one_does_not_freeze_intentions(
 
 
 @pytest.mark.parametrize("protocol", ["http", "tcp"])
-def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> None:
+def test_a_collector_receives_access_logs(mesh: ExtendedSidecars, protocol: str) -> None:
     config = {
         "Attributes": {"number": 7},
         "BufferFlushInterval": "50ms",
@@ -175,12 +178,12 @@ def test_a_collector_receives_access_logs(mesh: ExtendedMesh, protocol: str) -> 
     body = f"{protocol} %UPSTREAM_CLUSTER% %PROTOCOL%"
     mesh.extend(otel(mesh.grpc["URI"], Body=body, **config), Protocol=protocol)
     record = {"http": "http local_app HTTP/1.1", "tcp": "tcp local_app -"}[protocol]
-    wait(lambda: status(mesh.port) == 200 and record in str(mesh.callees.exports))
+    until(lambda: status(mesh.port) == 200 and record in str(mesh.callees.exports))
     assert 'string_value: "7"' in str(mesh.callees.exports)
 
 
 @pytest.mark.nightly
-def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedMesh) -> None:
+def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: ExtendedSidecars) -> None:
     mesh.serve("opa", mesh.callees.grpc_port)
     mesh.serve("files", mesh.callees.http_port)
     mesh.extend(authz("Grpc", {"Service": {"Name": "opa"}, "Timeout": "20s"}))
@@ -196,14 +199,14 @@ def test_services_of_the_mesh_are_targets_without_being_upstreams(mesh: Extended
 
 
 @pytest.mark.nightly
-def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedMesh) -> None:
+def test_a_denied_tcp_caller_never_reaches_the_application(mesh: ExtendedSidecars) -> None:
     mesh.api("PUT", "/v1/config", defaults("mail", authz("Grpc", mesh.grpc), Protocol="tcp"))
     mesh.callees.denies_all = True
     mesh.callees.checks.clear()
     with socket.create_server(("127.0.0.1", 0)) as application:
         mesh.serve("mail", application.getsockname()[1])
         port = mesh.caller("sender", "mail")
-        wait(lambda: status(port) == 0 and bool(mesh.callees.checks))
+        until(lambda: status(port) == 0 and bool(mesh.callees.checks))
         application.setblocking(False)
         with pytest.raises(BlockingIOError):
             application.accept()

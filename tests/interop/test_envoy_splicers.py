@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -23,24 +24,25 @@ from proconsul.mesh.envoy.gateway_routes import CHECK_S_MAX
 from proconsul.mesh.envoy.link_checks import IDLE_INTERVAL_S
 from proconsul.mesh.splicer import protocol
 from proconsul.mesh.splicer_plan import RELAYED_PORT, SERVICES_PORT
-from tests.interop.envoy_support import Client, connect, eventually
+from tests.interop.envoy_support import Client, connect
 from tests.interop.tunnel_support import (
     HOST,
     Gateway,
-    Sites,
+    TunnelGateways,
     running_sites,
     service_in,
     wait_until_cut,
     works,
 )
 from tests.support.simulation.envoy import MARK
+from tests.support.waiting import eventually, until
 
 pytestmark = [pytest.mark.peer, pytest.mark.deadline(150), pytest.mark.ci]
 HELLO = client_hello(service_in("shop"))
 
 
 @pytest.fixture
-async def sites(tmp_path: Path) -> AsyncIterator[Sites]:
+async def sites(tmp_path: Path) -> AsyncIterator[TunnelGateways]:
     async with running_sites(tmp_path) as running:
         yield running
 
@@ -53,7 +55,7 @@ async def send(address: tuple[str, int], hello: bytes = HELLO) -> Client:
 
 @asynccontextmanager
 async def plain_service(
-    sites: Sites, respond: Callable[[Client], Awaitable[None]]
+    sites: TunnelGateways, respond: Callable[[Client], Awaitable[None]]
 ) -> AsyncIterator[Gateway]:
     """Yields the relay. The service in shop reads `HELLO`, responds without TLS, and closes."""
 
@@ -70,7 +72,7 @@ async def plain_service(
         yield hub
 
 
-async def download_slowly(sites: Sites, size: int) -> int:
+async def download_slowly(sites: TunnelGateways, size: int) -> int:
     """Returns how many bytes arrive from a service that sends `size` and closes. Raises OSError."""
 
     async def respond(caller: Client) -> None:
@@ -89,7 +91,7 @@ async def download_slowly(sites: Sites, size: int) -> int:
 
 async def has_spares(relay: Gateway, sessions: int = 1) -> None:
     """Waits for the control connection and the four spares of each session."""
-    await eventually(lambda: relay.tap.spares >= 5 * sessions, "spares")
+    await eventually(lambda: relay.tap.spares >= 5 * sessions, "spares", interval_s=0.01)
 
 
 async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> bytes:
@@ -102,7 +104,7 @@ async def response(address: tuple[str, int], name: str, marks: bytes = b"") -> b
 
 
 async def opens_session(
-    sites: Sites, hub: Gateway, victim: Gateway, leaf: IssuedCert | None
+    sites: TunnelGateways, hub: Gateway, victim: Gateway, leaf: IssuedCert | None
 ) -> bool:
     with suppress(OSError):
         client = await connect(
@@ -116,7 +118,9 @@ async def opens_session(
     return False
 
 
-async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(sites: Sites) -> None:
+async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(
+    sites: TunnelGateways,
+) -> None:
     ship = await sites.register("ship")
     hub, shop = await sites.start("hub", "shop", workers=4)
     await has_spares(hub)
@@ -144,7 +148,9 @@ async def test_a_site_can_neither_take_nor_answer_the_calls_of_another(sites: Si
     assert await sites.attempt(hub, "shop") is None
 
 
-async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(sites: Sites) -> None:
+async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(
+    sites: TunnelGateways,
+) -> None:
     hub, shop = await sites.start("hub", "shop")
     await has_spares(hub)
     running = await sites.call(hub, "shop")
@@ -164,7 +170,9 @@ async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(site
 
 
 @pytest.mark.nightly
-async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: Sites) -> None:
+async def test_sites_join_and_gateways_fail_while_sites_call_each_other(
+    sites: TunnelGateways,
+) -> None:
     hub1, hub2 = await sites.start("hub1", "hub2", workers=2)
     (shop1,) = await sites.start("shop1")
     await has_spares(hub2)
@@ -187,7 +195,9 @@ async def test_sites_join_and_gateways_fail_while_sites_call_each_other(sites: S
 
 
 @pytest.mark.nightly
-async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sites: Sites) -> None:
+async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(
+    sites: TunnelGateways,
+) -> None:
     hub, shop = await sites.start("hub", "shop")
     await has_spares(hub)
     await asyncio.sleep(3)
@@ -204,13 +214,15 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(sit
 
 
 @pytest.mark.nightly
-async def test_a_slow_caller_gets_all_of_a_large_response(sites: Sites) -> None:
+async def test_a_slow_caller_gets_all_of_a_large_response(sites: TunnelGateways) -> None:
     assert await download_slowly(sites, 40_000_000) == 40_000_000
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("marks", [0, 1, 2])
-async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: int) -> None:
+async def test_a_broken_transfer_is_an_error_at_both_ends(
+    sites: TunnelGateways, marks: int
+) -> None:
     """A call with marks comes from another spoke."""
     was_reset = asyncio.Event()
 
@@ -235,7 +247,7 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(sites: Sites, marks: i
 
 @pytest.mark.nightly
 async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route(
-    sites: Sites,
+    sites: TunnelGateways,
 ) -> None:
     hub, _, _ = await sites.start("hub", "depot", "shop")
     await has_spares(hub)
@@ -264,7 +276,7 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route
 
 @pytest.mark.nightly
 async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
-    sites: Sites,
+    sites: TunnelGateways,
 ) -> None:
     shop = await sites.register("shop")
     leaf = shop.leaf
@@ -284,19 +296,23 @@ async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_h
 
 
 @pytest.mark.nightly
-async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: Sites) -> None:
+async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: TunnelGateways) -> None:
     await sites.register("shop")
     (hub,) = await sites.start("hub")
     logged = hub.envoy.log.read_text()
     failed = await hub.count("health_check.failure")
     assert await sites.attempt(hub, "shop") is None
-    while await hub.count("health_check.failure") < failed + 4:  # noqa: ASYNC110 - no event
-        await asyncio.sleep(0.2)
+    await until(
+        lambda: hub.count("health_check.failure"),
+        timeout_s=math.inf,
+        interval_s=0.2,
+        accept=lambda count: count >= failed + 4,
+    )
     assert hub.envoy.log.read_text() == logged
 
 
 @pytest.mark.nightly
-async def test_banners_arrive_although_a_reset_follows_them(sites: Sites) -> None:
+async def test_banners_arrive_although_a_reset_follows_them(sites: TunnelGateways) -> None:
     hub, depot, _, ship = await sites.start("hub", "depot", "shop", "ship")
     for gateway in (hub, depot, ship):
         await gateway.envoy.shows("/clusters", "failed_active_hc", is_present=False)
