@@ -22,7 +22,12 @@ from tests.interop.peer_callers_support import HOST, Callers, allow, serve_appli
 from tests.interop.peer_stream_support import Side, changes_arrive
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.peer,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 PROTOCOLS = {"db": "tcp", "api": "http"}
 
 

@@ -17,7 +17,7 @@ from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 from tests.e2e.mesh_cases import CENTRAL, Case, assert_served_by, connections, has_endpoints
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 NAMES = ("primary", "secondary")
 Gateways = dict[str, EnvoyAdmin]

@@ -16,7 +16,7 @@ from proconsul.dev.waiting import Missing, equals, until
 from proconsul.testing.worlds import Api, Worlds
 from tests.e2e.mesh_cases import HTTP, Case, assert_served_by, has_endpoints, one_datacenter
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 SO_RCVBUFFORCE = 33
 GREETER = """
 import contextlib, socket, sys

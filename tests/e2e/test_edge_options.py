@@ -25,7 +25,7 @@ from tests.interop.extension_support import Callees
 from tests.support.edge_routes import bearer, provider, rule, token_of, unless
 from tests.support.extension_entries import authz
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 ON = {"ExtAuthz": {"Enabled": True}}
 OFF = {"ExtAuthz": {"Enabled": False}}

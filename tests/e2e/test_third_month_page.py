@@ -14,7 +14,7 @@ from tests.e2e.typed_machines import Machine, only_gateways, some_machines, unti
 
 __all__ = ["packages"]
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.extended, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 PAGE = "tutorials/third-month.md"
 STEPS = steps_of(PAGE)

@@ -17,7 +17,7 @@ from proconsul.gossip.core.serf import MemberStatus
 from tests.interop.gossip_support import Ours, consul_binary, run
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 ALIVE = MemberStatus.ALIVE
 FAILED = MemberStatus.FAILED
 LEFT = MemberStatus.LEFT

@@ -20,7 +20,7 @@ from tests.support.certs import TestAuthority
 from tests.support.made_up_proxy import https_proxy
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 @contextlib.asynccontextmanager

@@ -17,7 +17,7 @@ from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_
 from tests.interop.envoy_support import HandSource, control_plane, envoy_binary
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
 
 async def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None:

@@ -41,6 +41,8 @@ from tests.interop.peer_callers_support import (
 from tests.support.extension_entries import lua
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.ci
+
 NEITHER = (False, False)
 BOTH = (True, True)
 LOCAL_DB, LOCAL_API = (service_sni(name, "dc1", DOMAIN) for name in ("db", "api"))

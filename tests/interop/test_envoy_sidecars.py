@@ -24,7 +24,7 @@ from proconsul.dev.world import World
 from tests.interop.agent_support import OURS, until
 from tests.interop.envoy_support import envoy_binary
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 WAIT_TIMEOUT_S = 90.0
 Connection = http.client.HTTPConnection
 
@@ -243,7 +243,7 @@ def test_the_first_permission_that_matches_decides(mesh: Sidecars) -> None:
     assert status(web, "/none-matches") == 200  # the default policy
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 def test_permissions_deny_while_the_sidecar_still_speaks_tcp(mesh: Sidecars) -> None:
     """The registration keeps the earlier protocol. Both the default policy and a wildcard allow."""
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]

@@ -37,7 +37,7 @@ from tests.interop.tunnel_support import (
 from tests.support.simulation.envoy import MARK
 from tests.support.waiting import eventually, until
 
-pytestmark = [pytest.mark.peer, pytest.mark.deadline(150)]
+pytestmark = [pytest.mark.peer, pytest.mark.deadline(150), pytest.mark.ci]
 HELLO = client_hello(service_in("shop"))
 
 
@@ -169,7 +169,7 @@ async def test_a_site_treats_a_relay_as_a_stranger_and_leaves_a_revoked_one(
     assert await sites.attempt(hub, "shop") is None
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_sites_join_and_gateways_fail_while_sites_call_each_other(
     sites: TunnelGateways,
 ) -> None:
@@ -194,7 +194,7 @@ async def test_sites_join_and_gateways_fail_while_sites_call_each_other(
     assert await works(await sites.call(ship, "shop", timeout_s=60))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(
     sites: TunnelGateways,
 ) -> None:
@@ -213,12 +213,12 @@ async def test_an_idle_site_dials_nothing_and_returns_after_a_nat_forgets_it(
     assert await works(await sites.attempt(hub, "shop"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_slow_caller_gets_all_of_a_large_response(sites: TunnelGateways) -> None:
     assert await download_slowly(sites, 40_000_000) == 40_000_000
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 @pytest.mark.parametrize("marks", [0, 1, 2])
 async def test_a_broken_transfer_is_an_error_at_both_ends(
     sites: TunnelGateways, marks: int
@@ -245,7 +245,7 @@ async def test_a_broken_transfer_is_an_error_at_both_ends(
         await client.close()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route(
     sites: TunnelGateways,
 ) -> None:
@@ -274,7 +274,7 @@ async def test_relayed_calls_have_their_own_budget_and_strangers_occupy_no_route
         await stranger.close()
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_has_one(
     sites: TunnelGateways,
 ) -> None:
@@ -295,7 +295,7 @@ async def test_a_gateway_calls_out_without_a_certificate_and_is_called_once_it_h
     assert await works(await sites.call(hub, "shop"))
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: TunnelGateways) -> None:
     await sites.register("shop")
     (hub,) = await sites.start("hub")
@@ -311,7 +311,7 @@ async def test_a_relay_logs_nothing_while_a_site_is_absent(sites: TunnelGateways
     assert hub.envoy.log.read_text() == logged
 
 
-@pytest.mark.extended
+@pytest.mark.nightly
 async def test_banners_arrive_although_a_reset_follows_them(sites: TunnelGateways) -> None:
     hub, depot, _, ship = await sites.start("hub", "depot", "shop", "ship")
     for gateway in (hub, depot, ship):

@@ -12,7 +12,7 @@ from proconsul.gossip.targets import JoinError
 from tests.interop.gossip_support import Ours, SerfAgent
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.peer
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
 ALIVE = MemberStatus.ALIVE
 FAILED = MemberStatus.FAILED
 LEFT = MemberStatus.LEFT

@@ -13,6 +13,8 @@ from scripts.search import build_site, search
 from tests.e2e.console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
 from tests.support import peers
 
+pytestmark = pytest.mark.ci
+
 QUESTIONS = tomllib.loads(Path(__file__).with_name("search_questions.toml").read_text())
 
 

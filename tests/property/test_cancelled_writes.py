@@ -37,7 +37,7 @@ from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import begin, configure, finish
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 WRITES = {name for name, method in METHODS.items() if not method.is_read} | {
     pattern

@@ -63,7 +63,7 @@ def test_a_destination_that_cannot_be_written_is_only_reported(kept: Path, tmp_p
 
 
 @linux_only
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_report_names_the_logs_of_all_fixtures_of_the_failed_test(
     pytester: pytest.Pytester, kept: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from proconsul.testing.agent import running_agent
 from tests.support.plugin_users import example, run_as_user
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_plugin_registers_itself_and_costs_other_tests_nothing(
     pytester: pytest.Pytester,
 ) -> None:
@@ -35,7 +35,7 @@ def test_the_plugin_registers_itself_and_costs_other_tests_nothing(
     run_as_user(pytester).assert_outcomes(passed=2, failed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("options", [(), ("--disable-plugin-autoload",)])
 def test_a_project_may_still_name_the_worlds_as_a_plugin(
     pytester: pytest.Pytester, options: tuple[str, ...]
@@ -51,7 +51,7 @@ def test_a_project_may_still_name_the_worlds_as_a_plugin(
     run_as_user(pytester, *options).assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_example_passes_in_parallel_whatever_cluster_the_shell_names(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,7 +62,7 @@ def test_the_example_passes_in_parallel_whatever_cluster_the_shell_names(
     run_as_user(pytester, "-n2").assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_failure_shows_the_log_and_leaves_only_a_copy_of_it(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,7 +84,7 @@ def test_a_failure_shows_the_log_and_leaves_only_a_copy_of_it(
     assert f"The logs are kept in {log.parents[2]}" in result.outlines
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_wrong_setting_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PROCONSUL_TEST_LOGS", str(tmp_path))
     with (
