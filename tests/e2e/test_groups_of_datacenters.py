@@ -24,7 +24,7 @@ from tests.e2e.e2e_support import measured, settles
 from tests.e2e.real_consul import CONFIG
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 GROUP = "eu"
 PROMETHEUS = 9090

@@ -13,7 +13,7 @@ from tests.interop.acl_support import call_json
 from tests.interop.agent_support import OURS, THEIRS, Agents, ready, until
 from tests.support import peers
 
-pytestmark = [pytest.mark.peer, pytest.mark.extended]
+pytestmark = [pytest.mark.peer, pytest.mark.nightly]
 
 
 def test_a_client_of_consul_takes_a_group_for_one_remote_datacenter(tmp_path: Path) -> None:

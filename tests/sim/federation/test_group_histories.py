@@ -193,7 +193,7 @@ class GroupHistory:
     [
         0,
         *(
-            pytest.param(n, marks=pytest.mark.slow if n in (1, 5, 8) else pytest.mark.extended)
+            pytest.param(n, marks=pytest.mark.ci if n in (1, 5, 8) else pytest.mark.nightly)
             for n in range(1, 12)
         ),
     ],

@@ -339,7 +339,7 @@ def test_a_datacenter_wins_over_a_group_of_its_name(federation: Federation) -> N
     assert "dc2 is both a datacenter and a group" in s1.status().output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_an_election_drops_no_instance_but_a_lost_quorum_does_unless_reads_are_stale(
     federation: Federation,
 ) -> None:
@@ -364,7 +364,7 @@ def test_an_election_drops_no_instance_but_a_lost_quorum_does_unless_reads_are_s
     federation.until(lambda: not missing(watchers[2].last), 10)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_watchers_follow_a_new_site_and_a_confined_one(federation: Federation) -> None:
     define(federation, **WITH_BRANCHES)
     register(federation["t1"], "db")
@@ -376,7 +376,7 @@ def test_watchers_follow_a_new_site_and_a_confined_one(federation: Federation) -
     await_places(db, federation, within_s=2)
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_an_older_branch_contributes_without_getting_the_entry(federation: Federation) -> None:
     s1 = federation["s1"]
     u1 = federation["u1"]
