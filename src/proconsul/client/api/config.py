@@ -30,8 +30,8 @@ class ConfigOperations(ApiGroup[ClientT]):
         """Creates or replaces a config entry.
 
         The body is the entry as JSON. It returns `true`, or `false` if `cas` fails. The header
-        `X-Proconsul-Warning` says if branches do not get all of it, or if an intention names a
-        datacenter that is not known.
+        `X-Proconsul-Warning` says if branches do not get all of it, or if an intention or a group
+        names a datacenter that is not known.
 
         Permissions: service:write on the service.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -71,7 +71,7 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
     """Returns a header line if the entry names an unknown datacenter, or does not apply fully in a branch."""
-    if not (may_need_warning(entry) or _source_datacenters(entry)):
+    if not (may_need_warning(entry) or _source_datacenters(entry) or _group_members(entry)):
         return b""
     warning = _warning(entry, await _sites(api))
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
@@ -102,6 +102,25 @@ def _source_datacenters(entry: c.ConfigEntry) -> set[str]:
     return {go_lower(source.datacenter or "") for source in sources} - {"", ALL_BRANCHES}
 
 
+def _group_members(entry: c.ConfigEntry) -> set[str]:
+    names = entry.named_datacenters() if entry.KIND == c.DATACENTER_GROUP else ()
+    return {go_lower(name) for name in names} - {c.WILDCARD}
+
+
+def _group_warnings(entry: c.DatacenterGroupConfigEntry, sites: _Sites) -> Iterator[str]:
+    members = _group_members(entry)
+    if sites.names is not None and (unknown := members.difference(sites.names, sites.branches)):
+        yield (
+            f"No datacenter {some_names(sorted(unknown))} is known."
+            " It adds nothing to the group until it joins."
+        )
+    if not entry.branch_services and (branches := members.intersection(sites.branches)):
+        yield (
+            f"The group gets nothing from {some_names(sorted(branches))}, because a branch"
+            " contributes only the services in BranchServices."
+        )
+
+
 def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
     """An unknown datacenter is no reason to refuse the entry, because it may join later."""
     warnings = [write_warning(entry, sites.branches)]
@@ -110,6 +129,8 @@ def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
             f"No datacenter {some_names(sorted(unknown))} is known."
             " An intention that names it has no effect until it joins."
         )
+    if isinstance(entry, c.DatacenterGroupConfigEntry):
+        warnings += _group_warnings(entry, sites)
     return " ".join(filter(None, warnings)) or None
 
 

@@ -34,7 +34,7 @@ OPERATIONS = (
             "Creates or replaces a config entry. The body is the [entry](config-entries.md) as "
             "JSON. It returns `true`, or `false` if `cas` fails. The header `X-Proconsul-Warning` "
             "says if [branches](../how-to/branches.md#share-a-config-entry) do not get all of it, "
-            "or if an intention names a datacenter that is not known."
+            "or if an intention or a group names a datacenter that is not known."
         ),
         needs=["service:write on the service"],
         acl_note="That is for the example: [each kind](config-entries.md) has its own.",
