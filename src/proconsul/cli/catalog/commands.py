@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TypeVar
 
 from proconsul.cli.command import (
     API_FLAGS,
@@ -16,10 +17,15 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.tokens import lacks_token
-from proconsul.client import models
+from proconsul.client import Client, calls, models
+from proconsul.client.call import ApiCall
 from proconsul.client.errors import TOKEN_MISSING
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.listing import some_names
+from proconsul.util.printable import printable
+
+T = TypeVar("T")
 
 _META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
 
@@ -31,6 +37,18 @@ def _no_arguments(parsed: Parsed) -> None:
 
 def _node_meta(parsed: Parsed) -> list[str]:
     return [f"{key}:{value}" for key, value in pairs(parsed["node-meta"], "node-meta").items()]
+
+
+def _read(client: Client, call: ApiCall[T]) -> T:
+    """Returns the result, and warns if a group of datacenters has nothing current from some members."""
+    response = client.send(call)
+    result = response.result()
+    if missing := response.headers.get("x-proconsul-missing-datacenters"):
+        err(
+            f"Warning: there is no current response from {printable(some_names(missing.split(',')))},"
+            " so rows may be old or missing. To see why, give such a member with -datacenter."
+        )
+    return result
 
 
 @command(*API_FLAGS)
@@ -55,7 +73,7 @@ def datacenters(parsed: Parsed) -> None:
     *API_FLAGS,
 )
 def list_nodes(parsed: Parsed) -> None:
-    """Lists the nodes of a datacenter, by default the agent's own.
+    """Lists the nodes of a datacenter or of a group, by default the agent's datacenter.
 
     $ proconsul catalog nodes -datacenter=dc2
     $ proconsul catalog nodes -service=web -near=_agent
@@ -68,11 +86,12 @@ def list_nodes(parsed: Parsed) -> None:
     nodes: Sequence[models.Node | models.ServiceNode]
     what = "nodes for service" if service else "nodes"
     with error_prefix(f"Error listing {what}"):
-        catalog = connect(parsed).catalog
+        client = connect(parsed)
         if service:
-            nodes = catalog.service(service, near=near, node_meta=meta, filter=expression)
+            call = calls.catalog.service(service, near=near, node_meta=meta, filter=expression)
+            nodes = _read(client, call)
         else:
-            nodes = catalog.nodes(near=near, node_meta=meta, filter=expression)
+            nodes = _read(client, calls.catalog.nodes(near=near, node_meta=meta, filter=expression))
     if not nodes:
         _explain_nothing(parsed, "nodes")
         return
@@ -102,7 +121,7 @@ def _key_values(values: dict[str, str]) -> str:
     *NAMESPACED_FLAGS,
 )
 def list_services(parsed: Parsed) -> None:
-    """Lists the services of a datacenter, by default the agent's own.
+    """Lists the services of a datacenter or of a group, by default the agent's datacenter.
 
     $ proconsul catalog services -tags
     $ proconsul catalog services -node=n1
@@ -115,11 +134,11 @@ def list_services(parsed: Parsed) -> None:
     what = "services for node" if node else "services"
     with error_prefix(f"Error listing {what}"):
         if node:
-            found = client.catalog.node(node)
+            found = _read(client, calls.catalog.node(node))
             for service in found.services.values() if found else ():
                 services.setdefault(service.service, []).extend(service.tags)
         else:
-            services = client.catalog.services(node_meta=meta)
+            services = _read(client, calls.catalog.services(node_meta=meta))
     if not services:
         _explain_nothing(parsed, "services")
         return
