@@ -10,6 +10,7 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
+from proconsul.domain.mesh.config_entries.datacenter_group import IS_A_GROUP, USE_FAILOVER
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, name_ports, names, ports, sidecar
@@ -247,9 +248,22 @@ def refuse_name_of_instances(machine: Installed, name: str) -> None:
         raise CommandError(f"No instance has the ID {name}. Give the ID of one of these: {ids}")
 
 
+def _refuse_group(client: Client, row: DeclaredUpstream) -> None:
+    """Raises `CommandError` if the upstream names a group, because the catalog would refuse the sidecar."""
+    try:
+        client.status.leader(dc=row.datacenter)
+    except ApiError as error:
+        if IS_A_GROUP in error.body:
+            raise CommandError(
+                f"The upstream {row.label} cannot work, because {row.datacenter} {IS_A_GROUP},"
+                f" which routes no calls: {USE_FAILOVER}"
+            ) from None
+
+
 def _warn_of_unknown_place(client: Client, row: DeclaredUpstream, report: Progress) -> None:
     """A machine's tokens may read the imported services, but not the peerings."""
     if row.datacenter and row.datacenter not in client.catalog.datacenters():
+        _refuse_group(client, row)
         report(
             f"==> Warning: the datacenter {row.datacenter} is not known here yet."
             f" For a peer, write {row.label}.peer"

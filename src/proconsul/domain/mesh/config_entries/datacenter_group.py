@@ -22,6 +22,8 @@ DATACENTER_GROUP = "datacenter-group"
 NAMES_MAX = 1024
 """The limit for `Datacenters`, and for `BranchServices`."""
 SERVICE_CHARS_MAX = 256
+IS_A_GROUP = "is a group of datacenters"
+"""Commands recognise the error of `not_a_datacenter` by these words."""
 NAME_A_MEMBER = "name one of its members"
 USE_FAILOVER = f"{NAME_A_MEMBER}, or let calls fail over with a service-failover entry"
 
@@ -29,7 +31,7 @@ USE_FAILOVER = f"{NAME_A_MEMBER}, or let calls fail over with a service-failover
 def not_a_datacenter(name: str, remedy: str = NAME_A_MEMBER) -> NoPathToDatacenterError:
     """Returns the error for a request that groups do not serve. Callers treat it as an unknown datacenter."""
     return NoPathToDatacenterError(
-        f"{name} is a group of datacenters, which only lists nodes, services and their health: {remedy}"
+        f"{name} {IS_A_GROUP}, which only lists nodes, services and their health: {remedy}"
     )
 
 
