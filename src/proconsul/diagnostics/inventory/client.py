@@ -13,7 +13,7 @@ from proconsul.diagnostics.client import FAILURES, SiteClient, listing_cause
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import FindingRow
-from proconsul.domain.errors import DisabledError
+from proconsul.domain.errors import DisabledError, UnknownKindError
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
@@ -83,11 +83,11 @@ class InventoryClient:
         request: RequestT,
         timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> ResponseT | None:
-        """Returns the response, or None on failure. A failure adds a gap, unless the feature is disabled."""
+        """Returns the response, or None on failure. A failure adds a gap, unless the feature is absent."""
         try:
             return await self.call(method, request, timeout_s)
         except FAILURES as error:
-            if not isinstance(error, DisabledError):
+            if not isinstance(error, DisabledError | UnknownKindError):
                 self._note_failure(
                     getattr(request, method.datacenter_field), f"The {noun} are unknown", error
                 )

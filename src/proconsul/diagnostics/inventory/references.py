@@ -12,6 +12,7 @@ from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.removal import Removal
 from proconsul.domain.mesh.config_entries.kinds import (
+    DATACENTER_GROUP,
     SERVICE_RESOLVER,
     ConfigEntry,
     ServiceResolverConfigEntry,
@@ -46,6 +47,7 @@ async def references_to(client: InventoryClient, target: str) -> list[Reference]
         return [
             *await _in_routes(client, datacenter, target),
             *await _in_intentions(client, datacenter, target),
+            *await _in_groups(client, datacenter, target),
             *await _in_acls(client, datacenter, target),
         ]
 
@@ -109,6 +111,20 @@ async def _in_intentions(client: InventoryClient, datacenter: str, target: str) 
         )
         for row in listed.intentions or ()
         if row.source_datacenter == target
+    ]
+
+
+async def _in_groups(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
+    """Returns the groups that a successor would be a member of. A branch's copy is not trusted."""
+    if datacenter in client.branches:
+        return []
+    request = ConfigEntryQuery(datacenter=datacenter, kind=DATACENTER_GROUP)
+    if not (listed := await client.optional("groups", methods.CONFIG_ENTRY_LIST, request)):
+        return []
+    return [
+        Reference(DATACENTER_GROUP, entry.name, "Datacenters")
+        for entry in listed.entries or ()
+        if target in entry.named_datacenters()
     ]
 
 
