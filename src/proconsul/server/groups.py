@@ -95,7 +95,7 @@ class GroupNames:
         if self.is_invited(name):
             raise DomainError(
                 f"{name} is invited as a datacenter: choose another name for the group, or revoke"
-                " the invitation"
+                " the invitation with `proconsul federation revoke ID`"
             )
         for entry in entries:
             if entry is not None and name in entry.named_datacenters():

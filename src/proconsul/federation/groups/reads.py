@@ -220,6 +220,6 @@ def _unavailable(group: str, failures: Mapping[str, Exception], problem: str) ->
     ):
         return first.with_traceback(None)
     return DatacenterNotAvailableError(
-        f"the group {group} lacks {some_names(list(failures))}, and {problem}."
+        f"the group {group} has nothing current from {some_names(list(failures))}, and {problem}."
         f" The error of {name} is {reason_of(first)}"
     )
