@@ -1,0 +1,58 @@
+"""What the commands tell an operator about groups of datacenters (ADR 99)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.sim.federation.layouts import member_and_branch, starts_from
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.groups import group_entry
+from tests.support.simulation.machine import Machine
+
+pytestmark = starts_from(member_and_branch)
+
+
+def warning_of(machine: Machine, **fields: Any) -> str:
+    response = machine.http("PUT", "/v1/config", group_entry(**fields))
+    assert response.status == 200, response.body
+    return response.headers.get("X-Proconsul-Warning", "")
+
+
+def test_a_write_warns_of_members_that_contribute_nothing(federation: Federation) -> None:
+    c1 = federation["c1"]
+    assert "No datacenter dc9 is known" in warning_of(c1, Datacenters=["dc1", "dc9"])
+    assert "gets nothing from dc3" in warning_of(c1, Datacenters=["*", "dc3"])
+    assert not warning_of(c1, Datacenters=["*", "DC2", "dc3"], BranchServices=["web"])
+
+
+def test_lists_name_the_members_that_they_lack(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.put("/v1/config", group_entry(Datacenters=["dc1", "dc9"]))
+    for command in ("nodes", "nodes -service consul", "services", "services -node s1"):
+        result = s1.try_run(f"catalog {command} -datacenter eu")
+        assert result, result.output
+        assert "no current response from dc9" in result.output
+        assert "dc9" not in result.stdout
+    s1.put("/v1/config", group_entry())
+    assert "Warning" not in s1.run("catalog nodes -datacenter eu")
+
+
+def test_services_add_refuses_a_group_but_not_a_future_datacenter(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.put("/v1/config", group_entry())
+    refused = s1.as_root("services add report -upstream db.eu:5000", s1.token)
+    assert not refused
+    assert "eu is a group of datacenters" in refused.output
+    assert "report" not in s1.get("/v1/agent/services")
+    accepted = s1.as_root("services add report -upstream db.dc9:5000 -dry-run")
+    assert accepted, accepted.output
+    assert "dc9 is not known here yet" in accepted.output
+
+
+def test_a_removal_lists_the_groups_that_name_the_datacenter(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.put("/v1/config", group_entry(Datacenters=["dc1", "dc2"]))
+    s1.put("/v1/config", group_entry(Name="everywhere"))
+    output = s1.run("federation remove -dry-run dc2")
+    rows = [line.split() for line in output.splitlines() if "datacenter-group" in line]
+    assert rows == [["datacenter-group", "eu", "Datacenters", "(all)"]]
