@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TypeVar
 
 from proconsul.cli.command import (
@@ -83,7 +82,7 @@ def list_nodes(parsed: Parsed) -> None:
     near = parsed["near"]
     expression = load_data(parsed["filter"]).decode() if parsed["filter"] else ""
     service = parsed["service"]
-    nodes: Sequence[models.Node | models.ServiceNode]
+    nodes: list[models.Node] | list[models.ServiceNode]
     what = "nodes for service" if service else "nodes"
     with error_prefix(f"Error listing {what}"):
         client = connect(parsed)
