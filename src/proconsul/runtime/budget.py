@@ -37,6 +37,11 @@ class ByteBudget(Generic[K]):
     def __len__(self) -> int:
         return len(self._sizes)
 
+    @property
+    def free(self) -> int:
+        """The bytes that remain until the limit. It is negative beyond the limit."""
+        return self.limit - self.total
+
     def held(self, owner: K) -> int:
         """Returns the bytes of one owner."""
         return self._sizes.get(owner, 0)

@@ -198,7 +198,7 @@ def test_invented_names_use_a_bounded_share_and_make_room_again(federation: Fede
     define(federation)
     s1 = federation["s1"]
     assert s1.get(WEB)
-    server_of(s1).federation_parts.groups.reads.views._memory.limit = 10 * views.VIEW_BYTES_MIN
+    server_of(s1).federation_parts.groups.reads.views._memory.limit = 20 * views.VIEW_BYTES_MIN
     statuses = [s1.http("GET", f"/v1/health/service/x{n}?dc=eu", token="").status for n in range(7)]
     assert statuses[:5] == [200] * 5
     assert set(statuses[5:]) != {200}

@@ -209,10 +209,9 @@ class MemberFollower:
     def _keep(self, rows: MemberRows | None) -> None:
         """Replaces `last`. Raises `BusyError` if the rows have grown and there is no capacity."""
         growth = MEMORY_FACTOR * ((rows.size if rows else 0) - (self.last.size if self.last else 0))
-        if growth <= 0:
-            self._memory.add(self._owner, growth)
-        elif not self._memory.try_add(self._owner, growth, is_moderate=True):
+        if growth > 0 and self._memory.held(self._owner) >= self._memory.free:
             raise BusyError
+        self._memory.add(self._owner, growth)
         self.last = rows
 
     def _fail(self, error: Exception, *, was_blocking: bool) -> None:

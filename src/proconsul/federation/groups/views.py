@@ -31,10 +31,12 @@ from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 IDLE_S = 120.0
 """A view ends once nobody has asked for this long. Programs that poll must find its last known rows."""
 SWEEP_S = 1.0
-BYTES_MAX = 512 << 20
-"""The memory of all views and rows. One client gets half of it."""
+BYTES_MAX = 1 << 30
+"""The memory of all views and rows. No client gets more than remains free, so that some is left for others."""
+VIEWS_SHARE = 3
+"""A client gets a new view only while this many times its use remains free, so that its rows can grow."""
 FOLLOWER_BYTES = 8 << 10
-VIEW_BYTES_MIN = 64 << 10
+VIEW_BYTES_MIN = 128 << 10
 """This limits the views to 8,192, and with them the queries that wait in any one member."""
 SUBJECT_BYTES_MAX = 4096
 FIRST_INDEXES = range(1 << 40, 1 << 52)
@@ -167,9 +169,10 @@ class GroupViews:
             view = GroupView(subject, self.indexes)
             view.keeps_rows = reader.grants is not None
             view.size = max(VIEW_BYTES_MIN, FOLLOWER_BYTES * len(members))
-            if not self._memory.try_add(view.owner, view.size):
+            if VIEWS_SHARE * self._memory.held(view.owner) >= self._memory.free:
                 self._is_full = True
                 raise BusyError
+            self._memory.add(view.owner, view.size)
             reader.views[key] = view
         view.read_at = asyncio.get_running_loop().time()
         self._follow(reader, key, members)

@@ -1,0 +1,35 @@
+"""What hostile callers and members of a group can take from the others (ADR 99)."""
+
+from __future__ import annotations
+
+from itertools import count
+
+from proconsul.federation.groups import views
+from tests.sim.federation.layouts import member_and_branch, starts_from
+from tests.sim.federation.test_groups import WEB, define
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.groups import READ_ALL, places
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.replicas import server_of
+
+pytestmark = starts_from(member_and_branch)
+
+SERVICES = "/v1/catalog/services?dc=eu"
+
+
+def views_of(server: Machine) -> views.GroupViews:
+    return server_of(server).federation_parts.groups.reads.views
+
+
+def test_a_few_clients_cannot_take_all_capacity(federation: Federation) -> None:
+    """Each filter gets a view with rows, which does not end early."""
+    define(federation)
+    s1 = federation["s1"]
+    views_of(s1)._memory.limit = 24 * views.VIEW_BYTES_MIN
+    policy = s1.put("/v1/acl/policy", {"Name": "p", "Rules": READ_ALL})
+    token = s1.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
+    paths = (f"{SERVICES}&filter=ServicePort!={n}" for n in count())
+    for name in ("s1", "c1"):
+        while federation[name].http("GET", next(paths), token=token):
+            pass
+    assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
