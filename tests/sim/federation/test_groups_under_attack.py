@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from itertools import count
+from unittest import mock
 
 from proconsul.federation.groups import views
+from proconsul.rpc.from_branch import quota
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.sim.federation.test_groups import WEB, define
 from tests.support.simulation.federation import Federation
@@ -33,3 +35,18 @@ def test_a_few_clients_cannot_take_all_capacity(federation: Federation) -> None:
         while federation[name].http("GET", next(paths), token=token):
             pass
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
+
+
+def test_invented_names_in_a_branch_leave_it_most_of_its_lookups(federation: Federation) -> None:
+    """Each name is followed by a lookup that blocks. Both limits are scaled down alike."""
+    define(federation)
+    u1 = federation["u1"]
+    federation["s1"].run("intention create branches:till web")
+    federation.until(lambda: places(u1.get(WEB)) == ["dc1/n1", "dc2/n1"])
+    views_of(u1)._memory.limit //= 64
+    in_flight_max = quota.IN_FLIGHT_MAX[quota.Quota.LOOKUPS] // 64
+    with mock.patch.dict(quota.IN_FLIGHT_MAX, {quota.Quota.LOOKUPS: in_flight_max}):
+        for number in range(2 * in_flight_max):
+            u1.dig(f"x{number}.service.eu.consul")
+            federation.sleep(0.1)
+            assert places(u1.get("/v1/health/service/web?dc=dc1")) == ["dc1/n1"]

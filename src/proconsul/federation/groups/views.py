@@ -38,6 +38,9 @@ VIEWS_SHARE = 3
 FOLLOWER_BYTES = 8 << 10
 VIEW_BYTES_MIN = 128 << 10
 """This limits the views to 8,192, and with them the queries that wait in any one member."""
+BRANCH_VIEW_BYTES = 1 << 20
+"""This limits the views in a branch to 1,024. Each uses one of the 2,048 lookups that the branch may have in
+flight at a member's server, and its proxies need those too."""
 SUBJECT_BYTES_MAX = 4096
 FIRST_INDEXES = range(1 << 40, 1 << 52)
 """A server counts from a random index, so that no other server or process uses the same ones. JavaScript
@@ -168,7 +171,8 @@ class GroupViews:
         if (view := reader.views.get(key)) is None:
             view = GroupView(subject, self.indexes)
             view.keeps_rows = reader.grants is not None
-            view.size = max(VIEW_BYTES_MIN, FOLLOWER_BYTES * len(members))
+            least = BRANCH_VIEW_BYTES if self._context.is_branch else VIEW_BYTES_MIN
+            view.size = max(least, FOLLOWER_BYTES * len(members))
             if VIEWS_SHARE * self._memory.held(view.owner) >= self._memory.free:
                 self._is_full = True
                 raise BusyError
