@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import count
+from typing import Any
 from unittest import mock
 
+from proconsul.domain.errors import NoLeaderError
 from proconsul.federation.groups import views
+from proconsul.federation.groups.follower import MemberLink
 from proconsul.rpc.from_branch import quota
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.sim.federation.test_groups import WEB, define
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.groups import READ_ALL, places
+from tests.support.simulation.groups import READ_ALL, missing, places
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 
@@ -50,3 +54,25 @@ def test_invented_names_in_a_branch_leave_it_most_of_its_lookups(federation: Fed
             u1.dig(f"x{number}.service.eu.consul")
             federation.sleep(0.1)
             assert places(u1.get("/v1/health/service/web?dc=dc1")) == ["dc1/n1"]
+
+
+def test_a_member_that_stalls_delays_only_the_first_lookup(federation: Federation) -> None:
+    """It responds to probes, as a server does that has had no leader since its start."""
+    define(federation)
+    s1 = federation["s1"]
+    read = MemberLink.read
+
+    async def stall(link: MemberLink, *arguments: Any) -> Any:
+        if link.name == "dc2":
+            await asyncio.sleep(7)
+            raise NoLeaderError
+        return await read(link, *arguments)
+
+    with mock.patch.object(MemberLink, "read", stall):
+        assert missing(s1.http("GET", WEB)) == ["dc2"]
+        federation.sleep(10)
+        began = federation.now
+        assert missing(s1.http("GET", SERVICES)) == ["dc2"]
+        assert federation.now - began < 0.5
+    federation.until(lambda: not missing(s1.http("GET", WEB)), 15)
+    assert missing(s1.http("GET", "/v1/catalog/nodes?dc=eu")) == []

@@ -74,7 +74,10 @@ class MemberLink:
         )
         self.followers = 0
         self.overdue: set[MemberFollower] = set()
-        """The followers whose first response is late. While there are any, nobody waits for a new one."""
+        """The followers whose first response is late, until the member responds to any follower.
+
+        While there are any, nobody waits for a new one.
+        """
 
     @property
     def is_branch(self) -> bool:
@@ -159,7 +162,8 @@ class MemberFollower:
     def stop(self) -> None:
         """Ends the query and frees the rows."""
         self._task.cancel()
-        self._end_first_wait()
+        self._timer.cancel()
+        self.link.overdue.discard(self)
         self._keep(None)
         self.link.forget(self._method, self._request)
         self.link.followers -= 1
@@ -192,12 +196,14 @@ class MemberFollower:
     async def _accept(self, response: Any) -> bool:
         """Returns True if the response has changed anything."""
         link = self.link
+        link.overdue.clear()
         steps = member_rows(response, link.name, is_branch=link.is_branch)
         rows = await run_steps(steps, internal=True)
         before = self.last, self.failure, self.lacks_leader
         if rows != self.last:
             self._keep(rows)
-        self._end_first_wait()
+        self._timer.cancel()
+        link.overdue.discard(self)
         self.failure = None
         self.lacks_leader = None if response.known_leader else self.lacks_leader
         self.age_ns = 0 if response.known_leader else max(response.last_contact_ns, 0)
@@ -216,8 +222,9 @@ class MemberFollower:
 
     def _fail(self, error: Exception, *, was_blocking: bool) -> None:
         before = self.last, self.failure, self.lacks_leader
-        self._end_first_wait()
+        self._timer.cancel()
         if isinstance(error, AccessDeniedError):
+            self.link.overdue.discard(self)
             self._keep(None)
             is_known = isinstance(self.failure, AccessDeniedError)
             self.failure = self.failure if is_known else error
@@ -233,10 +240,6 @@ class MemberFollower:
         if self.failure is None:
             self.failure = TimeoutError()
             self._notify()
-
-    def _end_first_wait(self) -> None:
-        self._timer.cancel()
-        self.link.overdue.discard(self)
 
     def _notify(self) -> None:
         for listener in self.listeners:
