@@ -7,14 +7,15 @@ from itertools import count
 from typing import Any
 from unittest import mock
 
+from proconsul.domain.catalog.types import IndexedServices
 from proconsul.domain.errors import NoLeaderError
 from proconsul.federation.groups import views
 from proconsul.federation.groups.follower import MemberLink
 from proconsul.rpc.from_branch import quota
 from tests.sim.federation.layouts import member_and_branch, starts_from
-from tests.sim.federation.test_groups import WEB, define
+from tests.sim.federation.test_groups import WEB, WITH_BRANCHES, define
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.groups import READ_ALL, missing, places
+from tests.support.simulation.groups import READ_ALL, Watcher, missing, places
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 
@@ -76,3 +77,21 @@ def test_a_member_that_stalls_delays_only_the_first_lookup(federation: Federatio
         assert federation.now - began < 0.5
     federation.until(lambda: not missing(s1.http("GET", WEB)), 15)
     assert missing(s1.http("GET", "/v1/catalog/nodes?dc=eu")) == []
+
+
+def test_a_branch_cannot_wake_watchers_at_any_rate(federation: Federation) -> None:
+    define(federation, **WITH_BRANCHES)
+    read = MemberLink.read
+    numbers = count(1)
+
+    async def flap(link: MemberLink, *arguments: Any) -> Any:
+        if link.name != "dc3":
+            return await read(link, *arguments)
+        await asyncio.sleep(0.005)
+        index = next(numbers)
+        return IndexedServices(services={"web": [str(index)]}, index=index, known_leader=True)
+
+    with mock.patch.object(MemberLink, "read", flap):
+        watcher = Watcher(federation["s1"], SERVICES)
+        federation.sleep(1)
+    assert 2 <= len(watcher.responses) <= 15

@@ -41,7 +41,8 @@ FIRST_WAITS_S = (1, 8, 64)
 """The waits of the first blocking queries. A change of the token's policies starts a new follower, and
 reaches the member at about the same time. If it arrives between two queries, nothing wakes the second one."""
 UNCHANGED_S = 0.1
-"""A blocking query that brings nothing new takes at least this long, so that no member makes us spin."""
+"""A blocking query that brings nothing new takes at least this long, so that no member makes us spin. So does
+each one to a branch, which can invent changes."""
 MEMORY_FACTOR = 3
 """Decoded rows need about this many times their encoded size."""
 
@@ -187,7 +188,7 @@ class MemberFollower:
             else:
                 if index:
                     backoff.reset()
-                if index and not is_changed:
+                if index and (self.link.is_branch or not is_changed):
                     await asyncio.sleep(began + UNCHANGED_S - clock())
                 index = 0 if self.lacks_leader else max(response.index, 1)
             if not index:
