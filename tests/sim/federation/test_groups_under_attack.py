@@ -9,13 +9,13 @@ from unittest import mock
 
 from proconsul.domain.catalog.types import IndexedServices
 from proconsul.domain.errors import NoLeaderError
-from proconsul.federation.groups import views
+from proconsul.federation.groups import follower, rows, views
 from proconsul.federation.groups.follower import MemberLink
 from proconsul.rpc.from_branch import quota
 from tests.sim.federation.layouts import member_and_branch, starts_from
-from tests.sim.federation.test_groups import WEB, WITH_BRANCHES, define
+from tests.sim.federation.test_groups import WEB, WITH_BRANCHES, await_places, define
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.groups import READ_ALL, Watcher, missing, places
+from tests.support.simulation.groups import READ_ALL, Watcher, missing, places, register
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 
@@ -95,3 +95,25 @@ def test_a_branch_cannot_wake_watchers_at_any_rate(federation: Federation) -> No
         watcher = Watcher(federation["s1"], SERVICES)
         federation.sleep(1)
     assert 2 <= len(watcher.responses) <= 15
+
+
+def test_the_excess_of_a_branch_is_neither_kept_nor_fetched_in_a_loop(
+    federation: Federation,
+) -> None:
+    define(federation, **WITH_BRANCHES)
+    s1 = federation["s1"]
+    u1 = federation["u1"]
+    with (
+        mock.patch.object(rows, "BRANCH_BYTES_MAX", 5000),
+        mock.patch.object(follower, "BRANCH_VIEWS_BYTES_MAX", 5000),
+    ):
+        watcher = Watcher(s1, WEB)
+        await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1", within_s=3)
+        register(u1, node="n2", Tags=[f"{n:0100}" for n in range(60)])
+        await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1!", within_s=3)
+        with mock.patch.object(follower, "member_rows", side_effect=rows.member_rows) as measured:
+            federation.sleep(30)
+        assert [call.args[1] for call in measured.call_args_list].count("dc3") <= 4
+        assert views_of(s1)._links["dc3"]._views._memory.total <= 5000
+        u1.put("/v1/catalog/deregister", {"Node": "n2"})
+        await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1", within_s=3)

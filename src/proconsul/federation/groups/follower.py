@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.subscriptions import ChannelRequest
-from proconsul.domain.errors import AccessDeniedError, NoLeaderError
+from proconsul.domain.errors import AccessDeniedError, DomainError, NoLeaderError
 from proconsul.federation.groups.rows import GroupSubject, MemberRows, member_rows
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -43,6 +43,8 @@ reaches the member at about the same time. If it arrives between two queries, no
 UNCHANGED_S = 0.1
 """A blocking query that brings nothing new takes at least this long, so that no member makes us spin. So does
 each one to a branch, which can invent changes."""
+BRANCH_VIEWS_BYTES_MAX = 2 << 20
+"""The limit for the views of one branch, which also hold rows that are refused. Further reads use queries."""
 MEMORY_FACTOR = 3
 """Decoded rows need about this many times their encoded size."""
 
@@ -72,6 +74,7 @@ class MemberLink:
             scope=routes.scope,
             limits=context.blocking_limits,
             hold_s=3 * REDIAL_S,
+            bytes_max=BRANCH_VIEWS_BYTES_MAX if self.is_branch else None,
         )
         self.followers = 0
         self.overdue: set[MemberFollower] = set()
@@ -122,6 +125,7 @@ class MemberFollower:
         a response                              replaced   None         None if a leader is known
         the blocking query fails                kept       unchanged    set if that was the reason
         the read after it fails                 kept       set          unchanged
+        a branch's rows are refused             kept       set          None
         the member refuses the token            dropped    set          unchanged
     """
 
@@ -199,7 +203,12 @@ class MemberFollower:
         link = self.link
         link.overdue.clear()
         steps = member_rows(response, link.name, is_branch=link.is_branch)
-        rows = await run_steps(steps, internal=True)
+        try:
+            rows = await run_steps(steps, internal=True)
+        except DomainError as error:  # Until the rows change, another read would bring the same ones.
+            self._fail(error.with_traceback(None), was_blocking=False)
+            self.lacks_leader = None  # `failure` hides it, and it would keep the next read from blocking.
+            return False
         before = self.last, self.failure, self.lacks_leader
         if rows != self.last:
             self._keep(rows)

@@ -76,10 +76,11 @@ class HealthViews:
         members: Callable[[], int] = lambda: 1,
         *,
         hold_s: float,
+        bytes_max: int | None = None,
     ) -> None:
         """`fetch(request)` makes the ordinary RPC, which waits up to `hold_s` for a server.
 
-        `members()` counts the agents of the datacenter.
+        `members()` counts the agents of the datacenter. `bytes_max` replaces `BYTES_MAX`.
         """
         self._hold_s = hold_s
         self._members = members
@@ -89,7 +90,7 @@ class HealthViews:
         self._scope = scope
         self._limits = limits
         self._channels: dict[str, ViewChannel] = {}
-        self._memory = ByteBudget[View](BYTES_MAX)
+        self._memory = ByteBudget[View](bytes_max or BYTES_MAX)
         self._sweeping: asyncio.Task[None] | None = None
 
     @property
@@ -266,7 +267,7 @@ class HealthViews:
     async def _sweep(self) -> None:
         while self._channels:
             await asyncio.sleep(SWEEP_S)
-            is_scarce = max(self.count / VIEWS_MAX, self._memory.total / BYTES_MAX) > 0.75
+            is_scarce = max(self.count / VIEWS_MAX, self._memory.total / self._memory.limit) > 0.75
             for channel in self._channels.values():
                 for view in list(channel.views.values()):
                     view.idle_s = 0.0 if view.waiters else view.idle_s + SWEEP_S
