@@ -117,3 +117,11 @@ def test_the_excess_of_a_branch_is_neither_kept_nor_fetched_in_a_loop(
         assert views_of(s1)._links["dc3"]._views._memory.total <= 5000
         u1.put("/v1/catalog/deregister", {"Node": "n2"})
         await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1", within_s=3)
+
+
+def test_an_agent_does_not_serve_a_deleted_group_from_its_cache(federation: Federation) -> None:
+    define(federation)
+    c1 = federation["c1"]
+    assert places(c1.get(f"{WEB}&cached")) == ["dc1/n1", "dc2/n1"]
+    federation["s1"].run("config delete -kind datacenter-group -name eu")
+    federation.until(lambda: b"No path to datacenter" in c1.http("GET", f"{WEB}&cached").body, 5)

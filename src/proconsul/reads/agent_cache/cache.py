@@ -25,8 +25,8 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.errors import AccessDeniedError, DomainError
-from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.domain.errors import AccessDeniedError, DomainError, NoPathToDatacenterError
+from proconsul.domain.options import CatalogMeta, QueryMeta, QueryOptions
 from proconsul.reads.agent_cache.entries import CacheEntries, CacheEntry, request_bytes
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES, CacheType
 from proconsul.reads.views.health import HealthViews
@@ -278,7 +278,10 @@ class Cache:
     def _should_keep(entry: CacheEntry) -> bool:
         """Whether an entry is kept after it was fetched."""
         if (error := entry.error) is not None:
-            return entry.valid and not isinstance(error, AccessDeniedError)
+            # A datacenter without a path may return. A group without one was deleted.
+            is_group = isinstance(entry.value, CatalogMeta) and entry.value.is_of_group
+            is_deleted = is_group and isinstance(error, NoPathToDatacenterError)
+            return entry.valid and not is_deleted and not isinstance(error, AccessDeniedError)
         entry.unread_updates = 0 if entry.waiting else entry.unread_updates + 1
         return entry.unread_updates < UNREAD_UPDATES_MAX
 
