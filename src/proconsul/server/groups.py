@@ -73,7 +73,8 @@ class GroupNames:
     def check_entries(self, changed: Mapping[tuple[str, str], c.ConfigEntry | None]) -> None:
         """Raises `DomainError` if a name would stand for both a group and a datacenter after these changes.
 
-        The keys are those of `entry_key`, and None deletes an entry.
+        It also refuses a group that names a branch, but none of its services. The keys are those of
+        `entry_key`, and None deletes an entry.
         """
         stored = self._context.store.tables.config_entries
         for key, entry in changed.items():
@@ -88,6 +89,14 @@ class GroupNames:
                     )
             if entry.KIND == c.DATACENTER_GROUP and key not in stored:
                 self._require_unused(entry.name, {**stored, **changed}.values())
+            if isinstance(entry, c.DatacenterGroupConfigEntry) and not entry.branch_services:
+                self._refuse_branches(entry.named_datacenters())
+
+    def _refuse_branches(self, members: Iterable[str]) -> None:
+        for name in filter(self._context.membership.roles.is_branch, members):
+            raise DomainError(
+                f"the branch {name} would contribute nothing: list its services in BranchServices"
+            )
 
     def _require_unused(self, name: str, entries: Iterable[c.ConfigEntry | None]) -> None:
         if name in self.datacenters():
