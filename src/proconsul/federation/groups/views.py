@@ -32,7 +32,7 @@ IDLE_S = 120.0
 """A view ends once nobody has asked for this long. Programs that poll must find its last known rows."""
 SWEEP_S = 1.0
 BYTES_MAX = 1 << 30
-"""The memory of all views and rows. No client gets more than remains free, so that some is left for others."""
+"""The memory of all views and rows. No client gets more than remains free, which leaves some for others."""
 VIEWS_SHARE = 3
 """A client gets a new view only while this many times its use remains free, so that its rows can grow."""
 FOLLOWER_BYTES = 8 << 10
