@@ -205,13 +205,10 @@ class MemberFollower:
         steps = member_rows(response, link.name, is_branch=link.is_branch)
         try:
             rows = await run_steps(steps, internal=True)
-        except (
-            DomainError
-        ) as error:  # Until the rows change, another read would bring the same ones.
+        except DomainError as error:
+            # Until the rows change, another read would bring the same ones. So the next one must block.
             self._fail(error.with_traceback(None), was_blocking=False)
-            self.lacks_leader = (
-                None  # `failure` hides it, and it would keep the next read from blocking.
-            )
+            self.lacks_leader = None
             return False
         before = self.last, self.failure, self.lacks_leader
         if rows != self.last:
