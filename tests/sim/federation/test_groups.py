@@ -73,6 +73,8 @@ def test_a_branch_contributes_only_if_it_is_named_and_only_the_listed_services(
     define(federation)
     register(federation["u1"], "db", "n7")
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
+    refusal = s1.http("PUT", "/v1/config", group_entry(Datacenters=["*", "dc3"]))
+    assert b"the branch dc3 would contribute nothing" in refusal.body
     s1.put("/v1/config", group_entry(Datacenters=["*", "dc3"], BranchServices=["web"]))
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1", "dc3/n1"]
     assert s1.get("/v1/health/service/db?dc=eu") == []
@@ -198,7 +200,7 @@ def test_invented_names_use_a_bounded_share_and_make_room_again(federation: Fede
     define(federation)
     s1 = federation["s1"]
     assert s1.get(WEB)
-    server_of(s1).federation_parts.groups.reads.views._memory.limit = 10 * views.VIEW_BYTES_MIN
+    server_of(s1).federation_parts.groups.reads.views._memory.limit = 20 * views.VIEW_BYTES_MIN
     statuses = [s1.http("GET", f"/v1/health/service/x{n}?dc=eu", token="").status for n in range(7)]
     assert statuses[:5] == [200] * 5
     assert set(statuses[5:]) != {200}

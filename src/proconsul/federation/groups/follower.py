@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.subscriptions import ChannelRequest
-from proconsul.domain.errors import AccessDeniedError, NoLeaderError
+from proconsul.domain.errors import AccessDeniedError, DomainError, NoLeaderError
 from proconsul.federation.groups.rows import GroupSubject, MemberRows, member_rows
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -41,7 +41,10 @@ FIRST_WAITS_S = (1, 8, 64)
 """The waits of the first blocking queries. A change of the token's policies starts a new follower, and
 reaches the member at about the same time. If it arrives between two queries, nothing wakes the second one."""
 UNCHANGED_S = 0.1
-"""A blocking query that brings nothing new takes at least this long, so that no member makes us spin."""
+"""A blocking query that brings nothing new takes at least this long, so that no member makes us spin. So does
+each one to a branch, which can invent changes."""
+BRANCH_VIEWS_BYTES_MAX = 2 << 20
+"""The limit for the views of one branch, which also hold rows that are refused. Further reads use queries."""
 MEMORY_FACTOR = 3
 """Decoded rows need about this many times their encoded size."""
 
@@ -71,10 +74,14 @@ class MemberLink:
             scope=routes.scope,
             limits=context.blocking_limits,
             hold_s=3 * REDIAL_S,
+            bytes_max=BRANCH_VIEWS_BYTES_MAX if self.is_branch else None,
         )
         self.followers = 0
         self.overdue: set[MemberFollower] = set()
-        """The followers whose first response is late. While there are any, nobody waits for a new one."""
+        """The followers whose first response is late, until the member responds to any follower.
+
+        While there are any, nobody waits for a new one.
+        """
 
     @property
     def is_branch(self) -> bool:
@@ -118,6 +125,7 @@ class MemberFollower:
         a response                              replaced   None         None if a leader is known
         the blocking query fails                kept       unchanged    set if that was the reason
         the read after it fails                 kept       set          unchanged
+        a branch's rows are refused             kept       set          None
         the member refuses the token            dropped    set          unchanged
     """
 
@@ -159,7 +167,8 @@ class MemberFollower:
     def stop(self) -> None:
         """Ends the query and frees the rows."""
         self._task.cancel()
-        self._end_first_wait()
+        self._timer.cancel()
+        self.link.overdue.discard(self)
         self._keep(None)
         self.link.forget(self._method, self._request)
         self.link.followers -= 1
@@ -183,7 +192,7 @@ class MemberFollower:
             else:
                 if index:
                     backoff.reset()
-                if index and not is_changed:
+                if index and (self.link.is_branch or not is_changed):
                     await asyncio.sleep(began + UNCHANGED_S - clock())
                 index = 0 if self.lacks_leader else max(response.index, 1)
             if not index:
@@ -192,12 +201,20 @@ class MemberFollower:
     async def _accept(self, response: Any) -> bool:
         """Returns True if the response has changed anything."""
         link = self.link
+        link.overdue.clear()
         steps = member_rows(response, link.name, is_branch=link.is_branch)
-        rows = await run_steps(steps, internal=True)
+        try:
+            rows = await run_steps(steps, internal=True)
+        except DomainError as error:
+            # Until the rows change, another read would bring the same ones. So the next one must block.
+            self._fail(error.with_traceback(None), was_blocking=False)
+            self.lacks_leader = None
+            return False
         before = self.last, self.failure, self.lacks_leader
         if rows != self.last:
             self._keep(rows)
-        self._end_first_wait()
+        self._timer.cancel()
+        link.overdue.discard(self)
         self.failure = None
         self.lacks_leader = None if response.known_leader else self.lacks_leader
         self.age_ns = 0 if response.known_leader else max(response.last_contact_ns, 0)
@@ -209,16 +226,16 @@ class MemberFollower:
     def _keep(self, rows: MemberRows | None) -> None:
         """Replaces `last`. Raises `BusyError` if the rows have grown and there is no capacity."""
         growth = MEMORY_FACTOR * ((rows.size if rows else 0) - (self.last.size if self.last else 0))
-        if growth <= 0:
-            self._memory.add(self._owner, growth)
-        elif not self._memory.try_add(self._owner, growth, is_moderate=True):
+        if growth > 0 and self._memory.held(self._owner) >= self._memory.free:
             raise BusyError
+        self._memory.add(self._owner, growth)
         self.last = rows
 
     def _fail(self, error: Exception, *, was_blocking: bool) -> None:
         before = self.last, self.failure, self.lacks_leader
-        self._end_first_wait()
+        self._timer.cancel()
         if isinstance(error, AccessDeniedError):
+            self.link.overdue.discard(self)
             self._keep(None)
             is_known = isinstance(self.failure, AccessDeniedError)
             self.failure = self.failure if is_known else error
@@ -234,10 +251,6 @@ class MemberFollower:
         if self.failure is None:
             self.failure = TimeoutError()
             self._notify()
-
-    def _end_first_wait(self) -> None:
-        self._timer.cancel()
-        self.link.overdue.discard(self)
 
     def _notify(self) -> None:
         for listener in self.listeners:

@@ -31,11 +31,16 @@ from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 IDLE_S = 120.0
 """A view ends once nobody has asked for this long. Programs that poll must find its last known rows."""
 SWEEP_S = 1.0
-BYTES_MAX = 512 << 20
-"""The memory of all views and rows. One client gets half of it."""
+BYTES_MAX = 1 << 30
+"""The memory of all views and rows. No client gets more than remains free, which leaves some for others."""
+VIEWS_SHARE = 3
+"""A client gets a new view only while this many times its use remains free, so that its rows can grow."""
 FOLLOWER_BYTES = 8 << 10
-VIEW_BYTES_MIN = 64 << 10
+VIEW_BYTES_MIN = 128 << 10
 """This limits the views to 8,192, and with them the queries that wait in any one member."""
+BRANCH_VIEW_BYTES = 1 << 20
+"""This limits the views in a branch to 1,024. Each uses one of the 2,048 lookups that the branch may have in
+flight at a member's server, and its proxies need those too."""
 SUBJECT_BYTES_MAX = 4096
 FIRST_INDEXES = range(1 << 40, 1 << 52)
 """A server counts from a random index, so that no other server or process uses the same ones. JavaScript
@@ -166,10 +171,12 @@ class GroupViews:
         if (view := reader.views.get(key)) is None:
             view = GroupView(subject, self.indexes)
             view.keeps_rows = reader.grants is not None
-            view.size = max(VIEW_BYTES_MIN, FOLLOWER_BYTES * len(members))
-            if not self._memory.try_add(view.owner, view.size):
+            least = BRANCH_VIEW_BYTES if self._context.is_branch else VIEW_BYTES_MIN
+            view.size = max(least, FOLLOWER_BYTES * len(members))
+            if VIEWS_SHARE * self._memory.held(view.owner) >= self._memory.free:
                 self._is_full = True
                 raise BusyError
+            self._memory.add(view.owner, view.size)
             reader.views[key] = view
         view.read_at = asyncio.get_running_loop().time()
         self._follow(reader, key, members)
