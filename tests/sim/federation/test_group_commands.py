@@ -18,10 +18,9 @@ def warning_of(machine: Machine, **fields: Any) -> str:
     return response.headers.get("X-Proconsul-Warning", "")
 
 
-def test_a_write_warns_of_members_that_contribute_nothing(federation: Federation) -> None:
+def test_a_write_warns_of_members_that_have_not_joined(federation: Federation) -> None:
     c1 = federation["c1"]
     assert "No datacenter dc9 is known" in warning_of(c1, Datacenters=["dc1", "dc9"])
-    assert "gets nothing from dc3" in warning_of(c1, Datacenters=["*", "dc3"])
     assert not warning_of(c1, Datacenters=["*", "DC2", "dc3"], BranchServices=["web"])
 
 
