@@ -25,7 +25,7 @@ def log_warnings(warnings: Sequence[str]) -> None:
 
 
 class ConfigInForce:
-    """Only a machine from `setup` has a `fallback`."""
+    """Holds the `current` configuration. `fallback` is None unless `setup` has configured the machine."""
 
     def __init__(self, config: AgentConfig, fallback: ConfigFallback | None) -> None:
         self.current = config
@@ -42,9 +42,9 @@ class ConfigInForce:
 
     @asynccontextmanager
     async def reloading(self) -> AsyncIterator[AgentConfig]:
-        """Yields the present files' configuration, which is in force unless the block raises.
+        """Reads the files again, and yields the new configuration for the caller to apply.
 
-        Raises `ConfigError` if it is invalid.
+        It becomes `current` when the block ends without an error. Raises `ConfigError` if it is invalid.
         """
         old = self.current
         files = await asyncio.to_thread(self._fallback.read_files) if self._fallback else {}

@@ -17,7 +17,7 @@ DESTINATION_VARIABLE = "PROCONSUL_TEST_LOGS"
 
 
 def keep_logs(directories: Iterable[Path]) -> str | None:
-    """Copies the logs below the directories, and returns a sentence with the place. None if there are none.
+    """Copies the logs below the directories. Returns a message with their new path, or None without logs.
 
     The copies go to a new directory in `$PROCONSUL_TEST_LOGS`, by default in the one for temporary files.
     It never raises OSError, which would hide the failure of the test.

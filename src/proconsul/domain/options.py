@@ -57,11 +57,11 @@ class CatalogMeta(QueryMeta, frozen=True, gc=False):
     """The common part of the responses that a group of datacenters can give, too (ADR 99)."""
 
     missing_members: tuple[str, ...] | UnsetType = UNSET
-    """Set exactly if a group of datacenters has responded: the members for which it has nothing current."""
+    """The members for which a group has no current rows. It is unset unless the response is a group's."""
 
     @property
     def is_of_group(self) -> bool:
-        """True if the rows come from several datacenters, so that each has to say from which."""
+        """True if the rows come from several datacenters, so that each has to name its own."""
         return self.missing_members is not UNSET
 
 

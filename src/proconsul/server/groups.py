@@ -33,7 +33,7 @@ class GroupNames:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self.other_datacenters: Callable[[], Set[str]] = set
-        """Returns those that have joined and were not removed. `app` supplies it."""
+        """Returns the other datacenters that have joined and were not removed. `app` supplies it."""
         self.is_invited: Callable[[str], bool] = lambda _name: False
         """Returns True while an invitation to a datacenter of this name is open. `app` supplies it."""
         self._roster: frozenset[str] = frozenset()
@@ -41,7 +41,7 @@ class GroupNames:
         self._expires_at = 0.0
 
     def datacenters(self) -> frozenset[str]:
-        """Returns all datacenters, including this one. It is the same object while they are the same."""
+        """Returns all datacenters, including this one. It is the same object until the names change."""
         now = asyncio.get_running_loop().time()
         record = self._context.membership.current
         if record is not self._record or now >= self._expires_at:

@@ -37,7 +37,7 @@ class Cycles:
     def call_as_client(
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
-        """Does the same for a caller's request. In a branch, it cannot use the methods of servers."""
+        """Makes a call without this server's privileges. In a branch, it cannot use servers' methods."""
         return self.forwarder.get().call(method, request)
 
     def call_datacenter(

@@ -115,7 +115,7 @@ async def _in_intentions(client: InventoryClient, datacenter: str, target: str) 
 
 
 async def _in_groups(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
-    """Returns the groups that a successor would be a member of. A branch's copy is not trusted."""
+    """Returns the groups that name the target. It asks no branch, since its copies are not trusted."""
     if datacenter in client.branches:
         return []
     request = ConfigEntryQuery(datacenter=datacenter, kind=DATACENTER_GROUP)

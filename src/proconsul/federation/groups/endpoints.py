@@ -1,7 +1,8 @@
 """The methods that a group serves, and how each merges the rows of the members.
 
-The members apply the caller's token. Tags, filters and orders are applied here, after the rows of silent
-members have got their critical checks. Only what the rows do not show is left to the members.
+Each member filters its rows by the caller's ACLs. Tags, filters and the order are applied here, after the
+rows of silent members have got their critical checks. A filter goes to the members only if it needs data that
+their responses lack. For example, a list of services does not show the metadata of their nodes.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ class GroupCatalog:
         return (yield from filter_rows(rows, matches)) if tags or meta else rows
 
     async def _services(self, request: o.DCSpecificRequest, _call: Call) -> c.IndexedServices:
-        await load_filter(request.filter, c.ServiceNode)  # Its errors are not those of a member.
+        await load_filter(request.filter, c.ServiceNode)  # Else it would fail in every member.
 
         def merge(parts: list[Contribution]) -> Steps[c.IndexedServices]:
             tags: dict[str, dict[str, None]] = {}
@@ -150,7 +151,7 @@ class GroupCatalog:
         return await self.reads.read("nodes", subject, request, merge)
 
     async def _node(self, method: Method, request: o.NodeSpecificRequest, _call: Call) -> Any:
-        """The response has room for only one node, so a name that several members have is an error."""
+        """The response can hold only one node, so a name that several members have is an error."""
         if not request.node:
             raise RequestError("Must provide node")
         await load_filter(request.filter, c.NodeService)
@@ -185,7 +186,7 @@ class GroupCatalog:
     async def _checks_in_state(
         self, request: o.ChecksInStateRequest, _call: Call
     ) -> c.IndexedHealthChecks:
-        """It follows all checks, so that the nodes of a silent member appear among the critical ones."""
+        """Follows the checks in all states, so that a silent member's nodes can be listed as critical."""
         asked = o.ChecksInStateRequest(
             state=c.ANY_STATE, node_meta_filters=request.node_meta_filters or None
         )
@@ -213,7 +214,11 @@ class GroupCatalog:
     def _in_order(
         self, request: Any, parts: list[Contribution], node_of: Callable[[Any], str]
     ) -> Iterator[Contribution]:
-        """For `near`, yields the members by their distance, and sorts our own rows by that from the node."""
+        """Yields the contributions in the order of the response.
+
+        With `near`, our own datacenter comes first, and its rows are sorted by their distance from that node.
+        The other members follow, the nearest first. Without `near`, the order stays as it is.
+        """
         if not (node := getattr(request, "source", o.QuerySource()).node):
             yield from parts
             return
@@ -235,7 +240,7 @@ def _service(request: o.ServiceSpecificRequest) -> GroupSubject:
 
 
 def group_findings(context: ServerContext) -> Subsystem:
-    """Lets the primary report the groups whose name a datacenter has."""
+    """Returns the subsystem with which the primary reports each group that has the name of a datacenter."""
 
     def findings() -> Iterator[Finding]:
         for entry in context.groups.stored() if context.config.identity.is_primary else ():

@@ -1,7 +1,8 @@
 """Keeps one read of one member current, with the caller's token.
 
 The instances of a service come through a materialized view (ADR 27) where the member serves those. All else
-is an ordinary blocking query. Both take the route of the caller's own request, and return what that would.
+is an ordinary blocking query. Both take the same route as a direct request of the caller, and so return the
+same rows. "Follower" has nothing to do with Raft here.
 """
 
 from __future__ import annotations
@@ -35,11 +36,12 @@ from proconsul.util.errors import ProconsulError
 FIRST_RESPONSE_S = 2.0
 """How long readers wait for a member's first response. It may need a new connection through two gateways."""
 HEARTBEAT_NS = 5 * 10**9
-"""A heartbeat takes about 1 kB on the link. A silent member is noticed after two of them and a probe."""
+"""A heartbeat takes about 1 kB on the link. A silent member is noticed after two intervals and a probe."""
 REDIAL_S = 0.5
 FIRST_WAITS_S = (1, 8, 64)
-"""The waits of the first blocking queries. A change of the token's policies starts a new follower, and
-reaches the member at about the same time. If it arrives between two queries, nothing wakes the second one."""
+"""The timeouts of a follower's first blocking queries. They are short because a change of the token's
+policies starts a new follower, and reaches the member at about the same time. If it arrives there between two
+queries, it does not wake the second one, which returns the new rows only at its timeout."""
 UNCHANGED_S = 0.1
 """A blocking query that brings nothing new takes at least this long, so that no member makes us spin. So does
 each one to a branch, which can invent changes."""
@@ -61,7 +63,7 @@ class MemberRoutes(NamedTuple):
 
 
 class MemberLink:
-    """What all followers of one member share. It is the `ChannelRoute` of their views."""
+    """The state that all followers of one member share. It is also the `ChannelRoute` of their views."""
 
     def __init__(self, name: str, context: ServerContext, routes: MemberRoutes) -> None:
         self.name = name
@@ -150,11 +152,11 @@ class MemberFollower:
         self.age_ns = 0
         """For how long the member has had no leader, as of its last response."""
         self.listeners: dict[Callable[[], None], None] = {}
-        """Are called after each change of `last`, `failure` or `lacks_leader`."""
+        """The functions to call after each change of `last`, `failure` or `lacks_leader`."""
         link.followers += 1
         if link.overdue:
             self.failure = TimeoutError()
-        # In a context of their own, because they outlive the request.
+        # The timer and the task outlive the request, so they must not inherit its context.
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(FIRST_RESPONSE_S, self._time_out, context=Context())
         self._task = Context().run(scope.supervise, "group member", self._follow)

@@ -75,7 +75,10 @@ class GroupReads:
     async def read(
         self, name: str, subject: GroupSubject, request: Any, merge: Merge[ResultT]
     ) -> ResultT:
-        """Returns the response to a request for the method `name`. Raises `ProconsulError`."""
+        """Returns the merged response. Raises `ProconsulError`.
+
+        Equal requests share one response. `name` tells apart the methods that have the same subject.
+        """
         view = await self._changed_view(subject, request)
         if request.require_consistent:
             return await self._consistent(view, request, merge)
@@ -114,8 +117,8 @@ class GroupReads:
     async def _consistent(self, view: GroupView, request: Any, merge: Merge[ResultT]) -> ResultT:
         """Asks the leader of every member.
 
-        If they differ from the view, the response gets an index that the view never has. The caller's next
-        blocking query then returns soon, whichever of the two was newer.
+        If their rows differ from those of the view, the response gets an index that the view never has. The
+        caller's next blocking query then returns soon, whether the view or the response was newer.
         """
         members = list(view.followers)
         calls = (self._ask(view.subject, member, request.token) for member in members)
@@ -146,9 +149,10 @@ class GroupReads:
             return error
 
     async def _grants_of(self, token: str) -> Grants:
-        """Raises `AccessDeniedError` if the token is no longer valid.
+        """Returns the ACL rows on which a token's permissions depend, or None if they cannot be fetched.
 
-        Other datacenters see a local token as the anonymous one, or as the one that is lent to it.
+        Other datacenters get the anonymous token or a discovery token in place of a local one, so the rows of
+        these two count as well. Raises `AccessDeniedError` if the token is no longer valid.
         """
         if not self._tokens.enabled:
             return ()

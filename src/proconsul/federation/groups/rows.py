@@ -103,7 +103,10 @@ def _rows_in(response: Any) -> list[Any]:
 
 
 def _with_datacenter(row: Any, member: str) -> Any:
-    """Rows that have it already stay the same objects, by which caches recognise them."""
+    """Returns the row with `member` as the datacenter of its node.
+
+    A row that needs no change stays the same object, because caches recognise rows by their identity.
+    """
     if isinstance(row, c.Node):
         return row if row.datacenter == member else replace(row, datacenter=member)
     node = getattr(row, "node", None)
@@ -139,7 +142,7 @@ def listed_rows(subject: GroupSubject, rows: list[Any], services: Set[str]) -> l
 
 
 def instances_of(part: Contribution) -> Steps[list[c.CheckServiceNode]]:
-    """Returns a member's instances. The last known ones get a critical check, as those of a failed node."""
+    """Returns a member's instances. Last known ones get a critical check, like those of a failed node."""
     if part.failure is None:
         return part.rows
     check = _silent_check(part)
@@ -176,7 +179,7 @@ def checks_of(part: Contribution, *, of_service: bool) -> Steps[list[c.HealthChe
 
 
 def reason_of(failure: Exception) -> str:
-    """Returns the beginning of an error. It is quoted, so that no agent takes it for one of its own."""
+    """Returns the start of an error's message, quoted so that no agent mistakes it for its own error."""
     return go_quote((str(failure) or "no response in time")[:REASON_CHARS_MAX])
 
 

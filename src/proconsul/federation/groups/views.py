@@ -1,7 +1,8 @@
 """The reads of groups that a server keeps current, their indexes, and when they end.
 
-A view is one subject in one group for one token. All tags, filters and orders are computed from it, so they
-cost the members nothing. Views of different groups share the followers of common members.
+A *subject* is a read without its options, such as the instances of `web`. A *view* follows one subject in one
+group with one token, and has a *follower* for each member. Requests with different tags, filters or orders
+use the same view, so they cost the members nothing. Groups with a common member share its followers.
 """
 
 from __future__ import annotations
@@ -250,7 +251,7 @@ class GroupViews:
                 del self._links[member.name]
 
     def _close(self, reader: _Reader, key: tuple[str, Hashable]) -> None:
-        """Ends a view. Its waiters wake up, and ask for it again."""
+        """Closes a view. Its waiters wake up, and ask for it again."""
         view = reader.views[key]
         view.members = None
         self._follow(reader, key, ())
@@ -270,7 +271,11 @@ class GroupViews:
         self._is_sweeping = False
 
     def _review(self, reader: _Reader, *, was_full: bool) -> None:
-        """Without capacity, unused views that have no rows end early: clients may invent their names."""
+        """Updates the views of one token, and closes the unused ones.
+
+        `was_full` says that a new view was refused for lack of memory. Views without waiters and without rows
+        are then closed before `IDLE_S`, because a client can ask for any number of invented names.
+        """
         try:
             if (grants := run_synchronously(self._grants_of(reader.token))) is not WOULD_WAIT:
                 self._regrant(reader, grants)

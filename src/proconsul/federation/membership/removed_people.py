@@ -56,7 +56,10 @@ class _RemovalSettler:
         await self._context.membership.commit(removal.settlement())
 
     def _may_sign(self, site: str) -> bool:
-        """Returns False if all servers of a site are known to be too old to sign for people."""
+        """Returns False if all servers of a site are known to be too old to sign for people.
+
+        The release of a server is unknown if only the membership record lists it.
+        """
         servers = self._router.servers(site)
         return not servers or any(row.is_listed or row.has(Capability.PEOPLE) for row in servers)
 
@@ -101,7 +104,7 @@ class _RemovalSettler:
 
 
 def removed_people(context: ServerContext, router: Router, sites: SiteRoster) -> Subsystem:
-    """Returns the subsystem with the primary's routine. Without the managed CA, no person gets a leaf."""
+    """Returns the subsystem. Its routine runs only with the managed CA, since people's leaves need that."""
     settle = _RemovalSettler(context, router, sites).settle_forever
     routines = {"removed-people": settle} if context.config.agent_ca.enabled else {}
     return Subsystem([], primary_routines=routines)

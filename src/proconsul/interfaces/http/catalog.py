@@ -238,7 +238,7 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def _view_of_node(
     api: HttpApi, request: NodeSpecificRequest, out: CatalogMeta, found: Node | None
 ) -> Callable[..., View]:
-    """The node of a group says in which datacenter its services are."""
+    """Returns the view for a node and its services. In a group, the node's own datacenter decides."""
     return view_for(
         api.config, found.datacenter if found and out.is_of_group else request.datacenter
     )

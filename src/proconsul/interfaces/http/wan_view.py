@@ -33,7 +33,10 @@ def view_for(
 
 
 def view_of_rows(config: RuntimeConfig, datacenter: str, out: CatalogMeta) -> Callable[..., View]:
-    """Does the same for the rows of a response. Those of a group each name their own datacenter."""
+    """Returns `json_view`, or its translating variant, for the rows of a response.
+
+    In the response of a group, each row's own datacenter decides whether its addresses are translated.
+    """
     if out.is_of_group and config.translate_wan_addrs:
         return _member_view(config.datacenter)
     return view_for(config, datacenter)

@@ -11,7 +11,8 @@ from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
 
 CONFIRMATION_S = 10
-"""How long a site has to confirm a removal. One removal may wait for another, and both must fit into 30 s."""
+"""How long a site has to confirm a removal. Her connections should be closed within 30 s, even if the
+primary first has to wait this long for an earlier removal."""
 
 
 class CertifiedPerson(Struct, frozen=True):
