@@ -61,14 +61,14 @@ def until(
     tolerated: tuple[type[Exception], ...] = (Missing, *not_yet)
     deadline = time.monotonic() + timeout_s
     while True:
-        seen: object = None
         try:
-            seen = result = condition()
+            result = condition()
         except tolerated as error:
-            seen = error
+            seen: object = error
         else:
             if accept(result):
                 return result
+            seen = result
         if time.monotonic() >= deadline:
             raise WaitTimeoutError(condition, what, timeout_s, seen)
         time.sleep(interval_s)

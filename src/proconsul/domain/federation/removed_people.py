@@ -72,6 +72,10 @@ def _parse(row: Revocation) -> re.Match[str] | None:
     return _SUBJECT.fullmatch(row.subject) if row.kind is Revoked.TOKEN else None
 
 
+def _removal_time_ns(row: Revocation) -> int:
+    return int(row.subject.rpartition("/")[2])
+
+
 def _is_cutoff(row: Revocation) -> bool:
     return bool(_parse(row)) and not removed_name(row)
 
@@ -79,7 +83,7 @@ def _is_cutoff(row: Revocation) -> bool:
 def removals_of(record: Membership, name: str) -> RemovedPerson:
     """Returns the removals of a person, of which there may be none."""
     rows = lookup(record.revocations, removed_name, name)
-    closes = {int(row.subject.rpartition("/")[2]): row.reason != _KEEPS for row in rows}
+    closes = {_removal_time_ns(row): row.reason != _KEEPS for row in rows}
     closed_ns = max(filter(closes.get, closes), default=0)
     return RemovedPerson(person_tag(name), tuple(sorted(closes)[-REMOVALS_MAX:]), closed_ns)
 
@@ -88,7 +92,7 @@ def unsettled_removals(record: Membership) -> list[PersonRemoval]:
     """Returns the removals that close connections, and about which the primary has yet to ask the sites."""
     names = filter(None, grouped(record.revocations, removed_name))
     removals = (
-        PersonRemoval(removed_name(row), int(row.subject.rpartition("/")[2]))
+        PersonRemoval(removed_name(row), _removal_time_ns(row))
         for row in lookup(record.revocations, removed_name, *names)
         if row.reason != _KEEPS
     )

@@ -83,10 +83,11 @@ def instances_of(common: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[
         try:
             instance = _instance(shape, row)
             if instance is not None and has_meta and row.node.meta:
-                if (name := (shape.datacenter, row.node.node)) not in meta_of:
+                key = shape.datacenter, row.node.node
+                if key not in meta_of:
                     records = meta_records(node_name(shape, row.node), row.node, shape.ttl)
-                    meta_of[name] = tuple(records)
-                instance = _with_meta(instance, meta_of[name])
+                    meta_of[key] = tuple(records)
+                instance = _with_meta(instance, meta_of[key])
         except (WireError, struct.error):
             instance = None  # the name of the node or host is not allowed, or does not fit in a DNS message
         if instance is not None:

@@ -52,7 +52,7 @@ T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
 
-GROUPS_S = 1.0
+GROUP_LOOKUP_S = 1.0
 """How long a registration waits to learn whether its upstreams name groups of datacenters."""
 
 
@@ -142,16 +142,23 @@ async def _refuse_groups(api: HttpApi, definition: ServiceDefinition) -> None:
 
     A registration must work without servers. If they do not respond in time, the catalog refuses it later.
     """
-    list_names = partial(api.agent.rpc, methods.CATALOG_LIST_DATACENTERS)
     groups: set[str] = set()
     with suppress(ProconsulError, TimeoutError):
         if names := _upstream_datacenters(definition) - {"", api.config.datacenter}:
-            async with asyncio.timeout(GROUPS_S):
-                if names := names.difference(await list_names(DatacentersRequest()) or ()):
-                    known = await list_names(DatacentersRequest(with_groups=True))
-                    groups = names.intersection(known or ())
+            async with asyncio.timeout(GROUP_LOOKUP_S):
+                groups = await _groups_among(api, names)
     if groups:
         raise not_a_datacenter(min(groups), USE_FAILOVER)
+
+
+async def _groups_among(api: HttpApi, names: set[str]) -> set[str]:
+    """Returns the names that belong to a group, and to no datacenter."""
+    list_names = partial(api.agent.rpc, methods.CATALOG_LIST_DATACENTERS)
+    datacenters = await list_names(DatacentersRequest())
+    if not (unknown := names.difference(datacenters or ())):
+        return set()
+    with_groups = await list_names(DatacentersRequest(with_groups=True))
+    return unknown.intersection(with_groups or ())
 
 
 def _upstream_datacenters(definition: ServiceDefinition) -> set[str]:

@@ -74,7 +74,7 @@ class PersonalLeaves:
         if refusal := context.raft_servers().refusal(Capability.PEOPLE, "cannot remove people"):
             raise DomainError(refusal.reason)
         name = person_of(token)
-        removals = self._removals_before(token)
+        removals = self._check_removals(token)
 
         def extended(earlier: CertifiedPerson | None) -> CertifiedPerson:
             known = earlier or CertifiedPerson(name, closed_ns=removals.closed_ns)
@@ -82,12 +82,12 @@ class PersonalLeaves:
             return replace(known.with_token(token), identities=identities)
 
         await context.update_record(CERTIFIED_PEOPLE, extended, name)
-        # Meanwhile, we may have confirmed a removal without this note.
-        self._removals_before(token)
+        # While the note was written, we may have confirmed a removal without this identity.
+        self._check_removals(token)
         ends_ns = context.unix_ns() + LEAF_LIFE_NS
         return PersonalLimits(removals.marker, min(ends_ns, token.expires_ns or ends_ns))
 
-    def _removals_before(self, token: ACLToken) -> RemovedPerson:
+    def _check_removals(self, token: ACLToken) -> RemovedPerson:
         """Returns the removals of a token's owner. Raises `PermissionDeniedError` if one has ended it."""
         name = person_of(token)
         removals = self._anchors.query().value.removals_of(name)

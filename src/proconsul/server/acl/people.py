@@ -33,7 +33,7 @@ log = logging.getLogger("proconsul.acl")
 
 
 def creation_time_ns(context: ServerContext, token: ACLToken, now_ns: int) -> int:
-    """Returns the time for a new token. A person's follows her last removal, even if a clock was fast."""
+    """Returns a new token's creation time. A person's is after her last removal, whatever the clocks say."""
     name = person_of(token)
     removed_ns = removals_of(context.membership.refresh(), name).latest_ns if name else 0
     return max(now_ns, removed_ns + 1)
@@ -46,13 +46,13 @@ async def note_token(context: ServerContext, token: ACLToken) -> None:
     13:00, she logs out, and she is removed at 12:10. A restore would revive that token. The note outlasts
     both the logout and the restore, so the removal is dated 13:00 instead.
     """
-    if not ((name := person_of(token)) and context.config.agent_ca.enabled):
+    name = person_of(token)
+    if not name or not context.config.agent_ca.enabled:
         return
-    first = p.CertifiedPerson(
-        name, closed_ns=removals_of(context.membership.refresh(), name).closed_ns
-    )
+    removals = removals_of(context.membership.refresh(), name)
+    empty_note = p.CertifiedPerson(name, closed_ns=removals.closed_ns)
     await context.update_record(
-        p.CERTIFIED_PEOPLE, lambda known: (known or first).with_token(token), name
+        p.CERTIFIED_PEOPLE, lambda note: (note or empty_note).with_token(token), name
     )
 
 

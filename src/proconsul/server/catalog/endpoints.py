@@ -103,8 +103,9 @@ class Catalog:
     async def list_datacenters(self, request: o.DatacentersRequest, _call: Call) -> list[str]:
         if request.for_reports and self._context.is_branch:
             return [self._context.datacenter]
+        names = self._datacenters() or [self._context.datacenter]
         groups = self._context.groups.stored() if request.with_groups else ()
-        return (self._datacenters() or [self._context.datacenter]) + [row.name for row in groups]
+        return names + [group.name for group in groups]
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
         catalog, call = catalog_for(self._context, request.peer_name, call)

@@ -51,7 +51,9 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
         A branch can register any name, so `*` does not include it. Otherwise each new shop could add
         addresses to every service of the group.
         """
-        names = set(self.datacenters or ()) - ({WILDCARD} if is_branch else set())
+        names = set(self.datacenters or ())
+        if is_branch:
+            names.discard(WILDCARD)
         return is_chosen(datacenter, names, all_branches=self.all_branches, is_branch=is_branch)
 
     def for_branch(self, branch: str, branches: Set[str]) -> Self | None:
@@ -59,11 +61,16 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
 
         Returns None if no member would remain.
         """
-        is_member = self.includes(branch, is_branch=True)
-        names = set(self.datacenters or ()) - branches | ({branch} if is_member else set())
-        services = self.branch_services if is_member else None
-        copy = replace(self, all_branches=False, branch_services=services, meta=None)
-        return replace(copy, datacenters=sorted(names)) if names else None
+        names = set(self.datacenters or ()) - branches
+        services = None
+        if self.includes(branch, is_branch=True):
+            names.add(branch)
+            services = self.branch_services
+        if not names:
+            return None
+        return replace(
+            self, datacenters=sorted(names), all_branches=False, branch_services=services, meta=None
+        )
 
     @override
     def named_datacenters(self) -> Iterable[str]:
