@@ -74,8 +74,8 @@ def with_table(page: str, name: str, output: str, caption: str) -> str:
     return SECTION.sub(lambda old: section if old[1] == name else old[0], page)
 
 
-def _commit() -> str:
-    """Earlier benchmarks may have changed the page, but nothing else may differ from the commit."""
+def _clean_commit() -> str:
+    """Returns the hash of HEAD. Exits if a file outside docs has changed; other tables may be new."""
     if subprocess.run(["git", "diff", "--quiet", "HEAD", "--", ":!docs"], check=False).returncode:
         raise SystemExit("A published table names its commit, so commit your changes first")
     return subprocess.check_output(["git", "rev-parse", "--short=10", "HEAD"], text=True).strip()
@@ -128,7 +128,7 @@ def main() -> None:
         return
     if options.name not in SECTION.findall(PAGE.read_text()):
         parser.error(f"{PAGE.name} has no table of {options.name}")
-    facts = [f"commit {_commit()}", time.strftime("%Y-%m-%d", time.gmtime())]
+    facts = [f"commit {_clean_commit()}", time.strftime("%Y-%m-%d", time.gmtime())]
     if consul and benchmark.with_consul:
         facts.append(subprocess.check_output([consul, "version"], text=True).partition("\n")[0])
     title = shlex.join([options.name, *extra])

@@ -80,16 +80,17 @@ def check_module(path: str, module: ast.Module) -> Iterator[tuple[int, str]]:
         return
     nodes = list(ast.walk(module))
     advice = "start agents with dev.World: from a WorldSpec, or by run_agent"
-    yield from _beyond(OWN_STARTS, path, _starts(nodes), advice)
+    yield from _check_count(OWN_STARTS, path, _starts(nodes), advice)
     advice = "wait with `until` of proconsul.dev.waiting or tests.support.waiting"
-    yield from _beyond(OWN_LOOPS, path, _loops(nodes), advice)
+    yield from _check_count(OWN_LOOPS, path, _loops(nodes), advice)
     waiters = [node.lineno for node in nodes if isinstance(node, _FUNCTIONS) and _is_waiter(node)]
-    yield from _beyond(OWN_WAITERS, path, waiters, advice)
+    yield from _check_count(OWN_WAITERS, path, waiters, advice)
 
 
-def _beyond(
+def _check_count(
     exceptions: Mapping[str, int], path: str, lines: list[int], advice: str
 ) -> Iterator[tuple[int, str]]:
+    """Yields violations unless the file has exactly as many such `lines` as its exception allows."""
     allowed = sum(count for pattern, count in exceptions.items() if fnmatch(path, pattern))
     if len(lines) < allowed:
         yield 1, f"lower its number in scripts/harness_rules.py to {len(lines)}"
@@ -146,9 +147,9 @@ def _polls(loop: ast.While) -> bool:
 
 def _is_waiter(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     """Returns True for a function that is named like `until`, and takes any condition."""
-    return bool(_WAITER_NAME.fullmatch(function.name)) and "Callable[[]" in ast.unparse(
-        function.args
-    )
+    if not _WAITER_NAME.fullmatch(function.name):
+        return False
+    return "Callable[[]" in ast.unparse(function.args)
 
 
 def _is_preset(node: ast.AST) -> bool:

@@ -71,7 +71,7 @@ class _Client(asyncio.Protocol):
         self._request = (
             f"GET {path}&index=%d HTTP/1.1\r\nHost: a\r\nX-Consul-Token: {token}\r\n\r\n"
         )
-        self._left = 0
+        self._missing_bytes = 0
         self._index = 0
         self.arrivals: list[float] = []
 
@@ -80,14 +80,14 @@ class _Client(asyncio.Protocol):
         transport.write((self._request % 0).encode())
 
     def data_received(self, data: bytes) -> None:
-        if not self._left:
+        if not self._missing_bytes:
             head, _, data = data.partition(b"\r\n\r\n")
             assert head.startswith(b"HTTP/1.1 200"), data
             assert b"Missing" not in head, head
             self._index = int(re.findall(rb"X-Consul-Index: (\d+)", head)[0])
-            self._left = int(re.findall(rb"Content-Length: (\d+)", head)[0])
-        self._left -= len(data)
-        if not self._left:
+            self._missing_bytes = int(re.findall(rb"Content-Length: (\d+)", head)[0])
+        self._missing_bytes -= len(data)
+        if not self._missing_bytes:
             self.arrivals.append(asyncio.get_running_loop().time())
             self._transport.write((self._request % self._index).encode())
 
@@ -104,8 +104,9 @@ class _GroupRun:
         self._meter.take()
         with _cpu_of(self._hub) as cpu:
             self._federation.sleep(IDLE_S)
-        size = sum(mean_usage(self._meter.take(), self._spokes, IDLE_S)[1].values())
-        yield _figure(f"An idle site that is {situation}", f"{size / 1000:.2f} kB/s")
+        _, byte_rates = mean_usage(self._meter.take(), self._spokes, IDLE_S)
+        bytes_per_s = sum(byte_rates.values())
+        yield _figure(f"An idle site that is {situation}", f"{bytes_per_s / 1000:.2f} kB/s")
         yield _figure(
             f"The hub, while idle sites are {situation}", f"{cpu.seconds / IDLE_S:.1%} of a core"
         )
@@ -126,7 +127,8 @@ class _GroupRun:
     def watch(self, count: int) -> None:
         async def connect() -> None:
             for _ in range(count):
-                self._clients.append(client := _Client(PATH + "eu", self._hub.token))
+                client = _Client(PATH + "eu", self._hub.token)
+                self._clients.append(client)
                 loop = asyncio.get_running_loop()
                 await loop.create_connection(lambda made=client: made, "127.0.0.1", 8500)
 

@@ -44,9 +44,10 @@ def main() -> int:
     try:
         if options.command == "test-all":
             return all_tests.main(options, pytest_arguments)
-        chosen = stages.of_test(pytest_arguments)
-        if options.command == "ci":
-            chosen = [*([] if options.after_test else chosen), *stages.of_ci(pytest_arguments)]
+        is_ci = options.command == "ci"
+        chosen = [] if is_ci and options.after_test else stages.of_test(pytest_arguments)
+        if is_ci:
+            chosen += stages.of_ci(pytest_arguments)
         return stages.run(options.command, chosen)
     except KeyboardInterrupt:
         return 130

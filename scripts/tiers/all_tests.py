@@ -104,7 +104,7 @@ class BatchRunner:
         self._total = total
         self._logs = DIRECTORY / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
         self._batches: dict[str, Batch] = {}
-        self._stopwatch = Stopwatch(60)
+        self._stopwatch = Stopwatch(interval_s=60)
 
     def run(self, phases: Sequence[Phase], jobs: int) -> None:
         """Returns after an interrupt too, so that the summary follows."""
@@ -117,12 +117,10 @@ class BatchRunner:
                     "test-all: it runs in this checkout already; wait for it"
                 ) from None
             for phase in phases:
-                queues = [
-                    Queue(
-                        [self._command(lane, each) for each in batches], plan.slots_of(lane, jobs)
-                    )
-                    for lane, batches in phase.items()
-                ]
+                queues = []
+                for lane, batches in phase.items():
+                    commands = [self._command(lane, batch) for batch in batches]
+                    queues.append(Queue(commands, plan.slots_of(lane, jobs)))
                 run_queues(queues, self._start, self._finish, self._show_progress)
 
     def _command(self, lane: Lane, batch: Batch) -> Command:
@@ -156,7 +154,11 @@ class BatchRunner:
         return LoggedProcess(command, log, options)
 
     def _finish(self, process: LoggedProcess, status: int) -> None:
-        """If pytest crashes or fails outside of a test, the tests without a result fail, or else all."""
+        """Prints the failures of a batch, and records those that pytest could not record.
+
+        A test without a result counts as failed, as after a crash. If pytest has failed although each test
+        has a result and none has failed, all tests of the batch count as failed.
+        """
         log = str(process.log)
         recorded = [result for result in results.read(JOURNAL) if result.log == log]
         failed = [result for result in recorded if result.outcome == "failed"]
@@ -175,5 +177,5 @@ class BatchRunner:
     def _show_progress(self, running: list[str]) -> None:
         if self._stopwatch.is_due():
             recorded = [r for r in results.read(JOURNAL) if r.log.startswith(str(self._logs))]
-            progress = f"{results.counts(recorded)} of {self._total} after {self._stopwatch}"
+            progress = f"{results.format_counts(recorded)} of {self._total} after {self._stopwatch}"
             print(f"test-all: {progress}; running {', '.join(running)}")

@@ -74,7 +74,7 @@ class ResultRecorder:
         self._reports.setdefault(report.nodeid, []).append(report)
 
     def pytest_runtest_logfinish(self, nodeid: str) -> None:
-        """The first test of a process also bears the cost of its start."""
+        """Records one test. The first one's times include the start of the process and the collection."""
         reports = self._reports.pop(nodeid)
         worst = max(reports, key=lambda report: (report.failed, report.skipped))
         cpu_s = sum(os.times()[:4])

@@ -42,7 +42,7 @@ def read(journal: Path) -> list[Result]:
     return results
 
 
-def counts(results: Iterable[Result]) -> str:
-    """Returns a text such as "10 passed, 1 failed, 0 skipped"."""
+def format_counts(results: Iterable[Result]) -> str:
+    """Returns a string such as "10 passed, 1 failed, 0 skipped"."""
     outcomes = Counter(result.outcome for result in results)
     return ", ".join(f"{outcomes[name]} {name}" for name in ("passed", "failed", "skipped"))

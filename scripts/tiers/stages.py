@@ -29,7 +29,7 @@ SHARDS = {
     "servers": ["tests/unit/server", "tests/unit/federation", "tests/unit/enrolment"],
     "protocols": ["tests/unit/raft", "tests/unit/rpc", "tests/unit/peering", "tests/unit/mesh"],
 }
-"""Each shard is one process. Under xdist, all would import all tests and build the same federations."""
+"""Each shard is one process. Under xdist, each worker would import all tests, and build all federations."""
 _BY_FILE = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder", "--timeout=300")
 """Tests with whole agents wait more than they compute, so three fit on two cores."""
 _DOTS = re.compile(r"(?m)^[.sxXFE]+ *\[ *\d+%\]\n")
@@ -56,9 +56,8 @@ def of_ci(extra: Sequence[str]) -> list[Stage]:
     ]
 
     def with_peers(name: str, marks: str, *arguments: str) -> Queue:
-        return Queue(
-            [Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])]
-        )
+        command = Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])
+        return Queue([command])
 
     return [
         [_lint("console")],
@@ -106,7 +105,7 @@ class StageReport:
         return LoggedProcess(command, self._directory / command.name, journal)
 
     def finish(self, process: LoggedProcess, status: int) -> None:
-        """A feature or `-k` need not select a test in each run of pytest."""
+        """Prints a command's output. A run of pytest without tests passes, since `-k` may select none."""
         name = process.command.name
         is_empty = status == _NO_TESTS_COLLECTED and "pytest" in process.command.arguments
         has_passed = status == 0 or is_empty
@@ -117,7 +116,7 @@ class StageReport:
 
     def show_progress(self, running: list[str]) -> None:
         if self._stopwatch.is_due():
-            counts = results.counts(results.read(self._journal))
+            counts = results.format_counts(results.read(self._journal))
             print(f"{self._target}: {counts} after {self._stopwatch}; running {', '.join(running)}")
 
     def conclude(self) -> int:
@@ -128,5 +127,5 @@ class StageReport:
         verdict = f"FAILED in {', '.join(self._failed)}" if self._failed else "passed"
         if not recorded and not self._failed:
             verdict = "FAILED, because no test was selected"
-        print(f"{self._target}: {verdict}: {results.counts(recorded)} in {self._stopwatch}")
+        print(f"{self._target}: {verdict}: {results.format_counts(recorded)} in {self._stopwatch}")
         return 0 if verdict == "passed" else 1

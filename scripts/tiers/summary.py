@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from scripts.tiers.results import Result, counts
+from scripts.tiers.results import Result, format_counts
 
 _HASH_LENGTH = 10
 
@@ -39,9 +39,8 @@ def present_revision() -> str:
 
 def commits_since(commit: str) -> list[str]:
     """Returns that commit and those that followed it up to HEAD, oldest first, as "HASH subject"."""
-    if subprocess.run(
-        ["git", "merge-base", "--is-ancestor", commit, "HEAD"], check=False
-    ).returncode:
+    ancestry = subprocess.run(["git", "merge-base", "--is-ancestor", commit, "HEAD"], check=False)
+    if ancestry.returncode:
         raise SystemExit(f"test-all: SINCE={commit} is not an ancestor of this commit")
     style = "--format=%H %s"
     lines = _git("log", style, "-1", commit) + _git("log", style, "--reverse", f"{commit}..HEAD")
@@ -79,9 +78,6 @@ class Summary:
     def has_passed(self) -> bool:
         return not self.with_outcome("failed") and not self.with_outcome("not run")
 
-    def counts(self) -> str:
-        return f"{counts(self._last.values())}, {len(self.with_outcome('not run'))} not run"
-
     def as_markdown(self) -> str:
         sections = {
             "Commits whose results count": self._commits(),
@@ -92,7 +88,9 @@ class Summary:
         bodies = {title: "\n".join(lines) for title, lines in sections.items()}
         blocks = [f"## {title}\n\n{body}" for title, body in bodies.items() if body]
         verdict = "passed" if self.has_passed else "NOT PASSED"
-        return "\n\n".join([*blocks, f"test-all: {verdict} on {self._revision}: {self.counts()}"])
+        not_run = len(self.with_outcome("not run"))
+        counts = f"{format_counts(self._last.values())}, {not_run} not run"
+        return "\n\n".join([*blocks, f"test-all: {verdict} on {self._revision}: {counts}"])
 
     def _commits(self) -> Iterator[str]:
         passed = Counter(self._last[test].revision for test in self.with_outcome("passed"))
