@@ -177,3 +177,15 @@ def test_a_late_machine_row_counts_and_forged_counters_cause_no_more_markers() -
     found = cache.get(record(BRANCH, TILL, *rows))
     assert len(found.ended) == exclusions.BRANCH_MARKERS_MAX
     assert cache.get(record(BRANCH, TILL, APP, GRANT, *rows)) is found
+
+
+@pytest.mark.parametrize("reason", [REPLACED, RETIRED])
+@pytest.mark.parametrize(("role", "is_ended"), [("edge", True), ("gateway", False)])
+async def test_the_leaves_of_a_departed_edge_end_although_it_had_no_grant(
+    role: str, is_ended: bool, reason: str
+) -> None:
+    leader = await leader_with(replace(APP, roles=(role,)), token_row(APP, role, "secret", ACCESSOR))
+    leaf = await sign(leader, "app", role)
+    assert not is_refused(leader, leaf)
+    await leader.membership.commit(replace(revocation(APP), reason=reason))
+    assert is_refused(leader, leaf) == is_ended

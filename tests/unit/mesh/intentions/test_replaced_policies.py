@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.mesh.config_entries.destinations import exclusively
 import asyncio
 from itertools import product
 from random import Random
@@ -316,3 +317,19 @@ def test_only_its_own_source_keeps_an_id_beside_a_peer(
     other = {"Name": "till", "Action": "allow", "Peer": "shop" if has_peer else ""}
     server.write(entry(claim | {"Action": "allow", "LegacyID": legacy_id}, other))
     assert any(source.legacy_id for source in read(server).sources) == is_kept
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("other", "waits"), [("db", True), ("DB", True), ("api", False)])
+async def test_all_spellings_of_a_destination_share_one_lock(other: str, waits: bool) -> None:
+    server: Any = Server()
+
+    async def write() -> None:
+        async with exclusively(server, other):
+            pass
+
+    async with exclusively(server, "db"):
+        writing = asyncio.ensure_future(write())
+        _, waiting = await asyncio.wait([writing], timeout=5)
+    await writing
+    assert bool(waiting) == waits
