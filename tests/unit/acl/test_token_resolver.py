@@ -364,3 +364,74 @@ async def test_a_query_ends_if_its_token_was_deleted_while_it_was_being_resolved
     world.servers.gives_policies.set()
     await asyncio.wait_for(waiting, 1)
     checking.cancel()
+
+
+@pytest.mark.parametrize(("down_policy", "reads"), [("deny", False), ("extend-cache", True)])
+@pytest.mark.parametrize("failing", ["failure", "policy_failure"])
+async def test_only_the_down_policy_lets_expired_rows_count_in_an_outage(
+    failing: str, down_policy: str, reads: bool
+) -> None:
+    world = World(down_policy=down_policy, policy_ttl_s=60 if failing == "failure" else 30)
+    assert await world.reads()
+    world.now += 31
+    setattr(world.servers, failing, errors.NoServersError())
+    assert [await world.reads() for _ in range(2)] == [reads, reads]
+    assert world.resolver.is_valid_during_outage("s") == reads
+
+
+async def test_a_fresh_token_is_valid_during_an_outage_under_any_down_policy() -> None:
+    world = World(down_policy="deny")
+    assert await world.reads()
+    assert world.resolver.is_valid_during_outage("s")
+
+
+async def test_cached_policies_do_not_count_in_an_outage_if_one_of_them_is_missing() -> None:
+    """The missing policy might deny what the others allow."""
+    world = World(down_policy="extend-cache")
+    assert await world.reads()
+    world.now += 31
+    world.servers.tokens["s"] = replace(TOKEN, policies=[ACLLink("p"), ACLLink("new")])
+    world.servers.policy_failure = errors.NoServersError()
+    assert not await world.reads()
+
+
+async def test_a_local_token_of_our_own_datacenter_is_valid() -> None:
+    world = World()
+    world.servers.tokens["s"] = replace(TOKEN, local=True)
+    assert await world.reads()
+
+
+@pytest.mark.parametrize("default_allow", [False, True])
+async def test_another_datacenter_has_its_own_default_policy(default_allow: bool) -> None:
+    there = await World().resolver.resolve_in("dc2", "s", default_allow=default_allow)
+    assert there.service_read("web") == default_allow
+
+
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+async def test_a_policy_counts_only_in_the_datacenters_that_it_names(datacenter: str) -> None:
+    world = World()
+    world.servers.policies["p"] = replace(POLICY, datacenters=[datacenter])
+    there = await world.resolver.resolve_in("dc2", "s", default_allow=False)
+    assert (await world.reads(), there.key_read("k")) == (datacenter == "dc1", datacenter == "dc2")
+
+
+@pytest.mark.parametrize(("secret", "accessor"), [("", "anon"), ("s", "a")])
+async def test_the_empty_secret_stands_for_the_anonymous_token(secret: str, accessor: str) -> None:
+    resolver = World().resolver
+    assert (await resolver.roles_of(secret))[0].accessor_id == accessor
+    assert (await resolver.rows_of(secret))[0].accessor_id == accessor
+    assert resolver.accessor(secret) == accessor
+
+
+@pytest.mark.parametrize(
+    ("noun", "row_id", "forgotten"),
+    [("token", "s", ["s"]), ("token", "anonymous", ["s", ""]), ("policy", "p", ["s", ""])],
+)
+async def test_forgetting_a_row_drops_the_authorizers_that_may_depend_on_it(
+    noun: str, row_id: str, forgotten: list[str]
+) -> None:
+    resolver = World().resolver
+    for secret in ("s", ""):
+        await resolver.resolve(secret)
+    resolver.forget(noun, row_id)
+    assert [secret for secret in ("s", "") if secret not in resolver._known] == forgotten

@@ -13,6 +13,7 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
+from proconsul.agent import access as access_module
 from proconsul.agent.access import AgentAccess
 from proconsul.agent.agent import Agent
 from proconsul.agent.local_state import LocalState
@@ -280,3 +281,32 @@ async def test_an_unverifiable_token_is_denied_with_the_cause_but_the_master_tok
         await Agent.require_verifiable(agent, "operator")
     agent.core.federation_status.assert_awaited_once_with("operator", NOBODY)
     await Agent.require_verifiable(agent, "master")
+
+
+async def test_a_service_without_an_id_cannot_take_the_id_of_another_one() -> None:
+    local = LocalState("me", 300.0, discard_output=False)
+    local.add_service(c.NodeService(id="db", service="web"))
+    with pytest.raises(errors.PermissionDeniedError):
+        await world(local=local).require_service_write("db", service("db"))
+
+
+async def test_the_agent_checks_an_alias_only_if_it_follows_one_of_its_own_services() -> None:
+    access = world()
+    await access.require_alias_read("db", [CheckType(alias_service="web1", alias_node="far")])
+    with pytest.raises(errors.PermissionDeniedError):
+        await access.require_alias_read("db", [CheckType(alias_service="web1")])
+
+
+async def test_a_token_that_could_register_an_id_learns_that_it_is_free() -> None:
+    access = world()
+    assert await access.visible_service("db", "free") is None
+    with pytest.raises(UnknownIdError):
+        await run_check(access, "node", access.authorize_check_update, "free")
+
+
+@pytest.mark.parametrize(("limit", "identifies"), [(3, True), (2, False)])
+async def test_a_token_that_is_too_long_identifies_no_client(
+    limit: int, identifies: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access_module, "TOKEN_CHARS_MAX", limit)
+    assert world().has_been_valid("web") == identifies

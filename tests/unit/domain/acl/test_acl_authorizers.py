@@ -6,9 +6,27 @@ import inspect
 
 import pytest
 
-from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master, authorizer
+from proconsul.domain.acl.authorizer import (
+    EVERYTHING,
+    Authorizer,
+    agent_master,
+    authorizer,
+    require_for_large_request,
+)
+from proconsul.domain.acl.gateways import require_gateway_certificate
+from proconsul.domain.acl.identities import has_links, is_of_service
+from proconsul.domain.acl.names import Names, Scope
 from proconsul.domain.acl.parsing import parse_rules
-from proconsul.domain.acl.rules import NO_RULES
+from proconsul.domain.acl.raw_envoy import raw_settings
+from proconsul.domain.acl.rules import NO_RULES, Rule
+from proconsul.domain.acl.types import (
+    ACLServiceIdentity,
+    ACLTemplatedPolicy,
+    ACLTemplateVariables,
+    ACLToken,
+)
+from proconsul.domain.catalog.types import EnvoyExtension
+from proconsul.domain.errors import PermissionDeniedError
 
 LEVELS = ("deny", "read", "write")
 
@@ -158,3 +176,54 @@ def test_without_acls_every_check_passes(name: str) -> None:
     for method, check in inspect.getmembers(EVERYTHING, inspect.ismethod):
         if method not in ("__init__", "denial", "reads_all", "reports_filtering", "require"):
             assert check(*(name for _ in inspect.signature(check).parameters)), method
+
+
+def test_a_token_that_only_reads_may_send_large_requests_if_it_reads_acls() -> None:
+    require_for_large_request(_of('acl = "read"'))
+    with pytest.raises(PermissionDeniedError):
+        require_for_large_request(_of('operator = "read"'))
+
+
+def test_registering_gateways_gives_their_certificate_only_with_the_managed_ca() -> None:
+    gateway = _of('service "mesh-gateway" { policy = "write" }')
+    require_gateway_certificate(gateway, has_managed_ca=True)
+    with pytest.raises(PermissionDeniedError):
+        require_gateway_certificate(gateway, has_managed_ca=False)
+
+
+def test_the_scopes_below_a_prefix_are_those_of_its_own_rules() -> None:
+    names = Names([Rule("b/x", "read")], [Rule("b/x", "read")])
+    assert names.scopes("b/", default_allow=False) == [Scope("b/x", is_prefix=True)]
+    assert names.has_scopes("b/", default_allow=False)
+    assert not names.has_scopes("a/", default_allow=False)
+
+
+@pytest.mark.parametrize(("service", "is_its_own"), [("web", True), ("db", False)])
+def test_a_token_belongs_to_the_service_of_its_identity_or_template(
+    service: str, is_its_own: bool
+) -> None:
+    template = ACLTemplatedPolicy("builtin/service", ACLTemplateVariables("web"))
+    for token in (
+        ACLToken(service_identities=[ACLServiceIdentity("web")]),
+        ACLToken(templated_policies=[template]),
+    ):
+        assert has_links(token)
+        assert is_of_service(token, service) == is_its_own
+
+
+def test_only_envoy_settings_with_json_and_a_value_are_raw() -> None:
+    config = {
+        "envoy_listener_json": "{}",
+        "envoy_cluster_json": "",
+        "log_json": "{}",
+        "envoy_dns": "x",
+    }
+    assert list(raw_settings(config)) == [("envoy_listener_json", "{}")]
+
+
+def test_extensions_are_compared_with_their_arguments() -> None:
+    absent, empty, script = (
+        list(raw_settings(extensions=[EnvoyExtension("builtin/lua", arguments=arguments)]))
+        for arguments in (None, {}, {"Script": "x"})
+    )
+    assert absent == empty != script

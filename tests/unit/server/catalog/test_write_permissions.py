@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
@@ -380,3 +381,80 @@ def test_another_spelling_of_the_kind_is_refused(server: ServerInMemory) -> None
         server.call(
             methods.CATALOG_REGISTER, _gateway("web", kind="Mesh-Gateway"), authorizer_for(WEB)
         )
+
+
+WRITES_FAR = 'node "far" { policy = "write" }'
+
+
+def is_registered(server: ServerInMemory, rules: str, request: c.RegisterRequest) -> bool:
+    try:
+        server.call(methods.CATALOG_REGISTER, request, authorizer_for(rules))
+    except PermissionDeniedError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    ("rules", "fields", "is_allowed"),
+    [
+        (WRITES_FAR, {}, True),
+        (WEB, {}, False),
+        (WRITES_FAR, {"skip_node_update": False}, False),
+        (WRITES_FAR + WEB, {"service": c.NodeService(id="web-1", service="web")}, False),
+    ],
+)
+def test_the_token_of_a_node_may_report_only_the_result_of_a_services_check(
+    server: ServerInMemory, rules: str, fields: dict[str, Any], is_allowed: bool
+) -> None:
+    result = c.HealthCheck(check_id="service:db-9", status="critical", service_id="db-9")
+    request = registration(node="far", skip_node_update=True, check=result)
+    assert is_registered(server, rules, replace(request, **fields)) == is_allowed
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"locality": c.Locality("eu")},
+        {"tagged_addresses": {"wan": "10.9.9.9"}},
+        {"node_meta": {"a": "b"}},
+    ],
+)
+def test_a_service_may_repeat_its_node_but_not_change_it(fields: dict[str, Any]) -> None:
+    server = ServerInMemory()
+    plain = registration(service=c.NodeService(service="web"))
+    server.call(methods.CATALOG_REGISTER, plain)
+    assert not is_registered(server, WEB, replace(plain, **fields))
+    server.call(methods.CATALOG_REGISTER, replace(plain, **fields))
+    assert is_registered(server, WEB, replace(plain, **fields))
+    assert not is_registered(server, WEB, plain)
+
+
+def test_another_spelling_of_a_node_needs_the_permission_for_both(server: ServerInMemory) -> None:
+    upper = 'node "FAR" { policy = "write" }'
+    request = registration(node="FAR", id=ID)
+    assert not is_registered(server, upper, request)
+    assert is_registered(server, upper + WRITES_FAR, request)
+
+
+@pytest.mark.parametrize("op", [node("get", node="far"), check("get", check_id="disk")])
+def test_a_transaction_does_not_show_the_rows_of_a_hidden_node(
+    server: ServerInMemory, op: txn.TxnOp
+) -> None:
+    assert read(server, authorizer_for(SEES_NODES), op).results
+    assert not read(server, authorizer_for(WEB), op).results
+
+
+def test_a_hidden_check_is_reported_as_missing(server: ServerInMemory) -> None:
+    assert errors_of(
+        read(server, authorizer_for(SEES_NODES), check("get", check_id="service:db-9"))
+    )
+
+
+def test_a_transaction_may_check_and_read_a_service_that_it_creates(server: ServerInMemory) -> None:
+    ops = (
+        service("set", id="web-2", service="web"),
+        check("set", check_id="new", service_id="web-2", service_name="web", status="passing"),
+        check("get", check_id="new"),
+    )
+    response = applied(server, authorizer_for(WEB), *ops)
+    assert (errors_of(response), len(response.results)) == ([], 3)
