@@ -57,3 +57,19 @@ def test_the_machines_of_a_removed_datacenter_stay_out_when_its_name_returns() -
     for count in (1, 2):
         assert refusal(PEER, UNLISTED_KEYS, Roles(removals={"dc2": count}))
     assert not refusal(PEER, UNLISTED_KEYS, Roles(removals={"dc2": 1}), at="dc2")
+
+
+def test_a_managed_ca_refuses_unlisted_keys_before_any_machine_is_known() -> None:
+    assert PeerAdmission(m.Membership.of(UNLISTED_KEYS), identity("s1")).refusal(PEER)
+
+
+def test_an_old_key_of_a_branch_stays_confined_when_its_name_becomes_a_full_member() -> None:
+    roles = (
+        Roles()
+        .with_branch("dc2")
+        .with_removal("dc2", removed=True)
+        .with_removal("dc2", removed=False)
+    )
+    new = replace(WEB, key_id="new", enrolment_id="new", incarnation=roles.incarnation("dc2"))
+    admission = PeerAdmission(m.Membership.of(UNLISTED_KEYS, roles, WEB, new), identity("s1"))
+    assert [admission.branch_of(replace(PEER, key_id=key)) for key in ("key", "new")] == ["dc2", ""]

@@ -17,12 +17,15 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.enrolment.branch_grants import changed_roles
 from proconsul.enrolment.client import enrol
-from proconsul.enrolment.edge_role import check_edge
+from proconsul.enrolment.edge_role import check_edge, check_edge_name
 from proconsul.publishing.certificates import SiteCertificate
 from proconsul.publishing.listeners import with_certificates
 from proconsul.rpc import methods
+from proconsul.util.refusal import Refusal
 from tests.support.certs import TestAuthority
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.listed_machines import leader_with
+from tests.support.trust_values import machine, record
 from tests.unit.enrolment.test_reach_of_tokens import add_gateways, is_allowed, registration
 
 
@@ -93,3 +96,16 @@ async def test_a_grant_of_an_earlier_release_has_to_end_before_the_first_edge(
     )
     await cluster.first.call(methods.MACHINES_GRANT, withdrawal)
     assert "edge" in (await enrol(line, applicant("e1", "edge"))).tokens
+
+
+async def test_no_edge_is_invited_while_a_server_does_not_know_the_role() -> None:
+    leader = await leader_with()
+    leader.replicas.refusal_anywhere.return_value = Refusal("too old")
+    assert check_edge(leader, "dc1", is_branch=False) == Refusal("too old")
+
+
+def test_an_application_named_edge_in_a_branch_is_no_obstacle() -> None:
+    till = machine("till", "shop", "client")
+    rows = machine("s1", "dc1"), till, Grant(till.enrolment_id, "edge", 1)
+    assert check_edge_name(record(*rows))
+    assert not check_edge_name(record(*rows, Roles().with_branch("shop")))

@@ -9,10 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
-from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.enrolment.grants import GrantRequest
+from proconsul.domain.enrolment.invitations import InviteRequest
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
-from proconsul.enrolment import invitation_rules
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.topology import Topology
+from proconsul.enrolment import branch_grants, invitation_rules
+from proconsul.enrolment.admission import admitting_roles
+from tests.support import trust_values
 from tests.support.trust_values import (
     NOW_NS,
     PROMOTED,
@@ -90,3 +96,35 @@ def test_each_role_must_be_permitted_or_held() -> None:
     invitation_rules.check_roles(INVITATION, ["client", "gateway"], held=["gateway"])
     with pytest.raises(EnrolmentRefusedError, match="not for a server"):
         invitation_rules.check_roles(INVITATION, ["gateway", "server"], held=["gateway"])
+
+
+def test_a_datacenter_with_machines_cannot_be_invited_as_a_branch() -> None:
+    record = trust_values.record(trust_values.machine("s3", "dc3"))
+    assert admitting_roles(record, InviteRequest(target="dc4", branch=True), "dc1", 1).is_branch(
+        "dc4"
+    )
+    with pytest.raises(DomainError, match="has seen the federation's secrets"):
+        admitting_roles(record, InviteRequest(target="dc3", branch=True), "dc1", 1)
+
+
+@pytest.mark.parametrize("relays", [(), ("dc1", "dc3")])
+def test_a_spoke_needs_other_datacenters_as_relays(relays: tuple[str, ...]) -> None:
+    record = trust_values.record(Roles(relaying=Topology(1, relays)))
+    with pytest.raises(DomainError, match="can be a spoke only"):
+        admitting_roles(record, InviteRequest(target="dc3", spoke=True), "dc1", 1)
+
+
+def test_an_outbound_only_spoke_gets_the_primary_as_its_relay() -> None:
+    request = InviteRequest(target="dc3", spoke=True, outbound_only=True)
+    assert admitting_roles(trust_values.record(), request, "dc1", 1).topology.relays == ("dc1",)
+
+
+def test_a_branchs_name_can_be_withdrawn_even_beyond_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    roles = Roles().with_branch("shop").with_branch_name("shop", "till", granted=True)
+    monkeypatch.setattr(branch_grants, "NAMES_BYTES_MAX", 1)
+    with pytest.raises(DomainError, match="too many names"):
+        branch_grants.changed_roles(roles, GrantRequest(target="shop", services=("web",)), "dc1")
+    withdrawal = GrantRequest(target="shop", services=("till",), withdraw=True)
+    assert not branch_grants.changed_roles(roles, withdrawal, "dc1").may_serve("shop", "till")

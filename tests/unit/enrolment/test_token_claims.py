@@ -8,21 +8,23 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
-from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.enrolment import token_claims
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens
 from proconsul.enrolment.client import enrol
+from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.listed_machines import leader_with
 
 cluster = pytest.fixture(started_primary, name="cluster")
 SECRET = "bbbbbbbb-0000-4000-8000-000000000001"
@@ -124,3 +126,14 @@ async def test_a_token_from_an_older_snapshot_does_not_pass_to_a_successor(
     await write_as_an_older_build(cluster)
     with pytest.raises(AclNotFoundError):
         await cluster.first.acl.resolve(SECRET)
+
+
+async def test_a_machine_cannot_claim_a_reserved_secret_or_an_accessor(cluster: Cluster) -> None:
+    certificate, key = await client(cluster)
+    accessor = cluster.first.store.acl.token_by_secret(ROOT).value.accessor_id
+    for secret in (accessor, RESERVED_PREFIX + "ff", SECRET):
+        claim = TokenClaim(held=(HeldToken("dns", secret, is_own=True),))
+        await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, sign_claim(claim, certificate, key))
+        assert cluster.has_token(secret) == (secret == SECRET)
+    with pytest.raises(PermissionDeniedError, match="not listed yet"):
+        await claims.authenticate(await leader_with(), sign_claim(CLAIM, certificate, key))

@@ -242,3 +242,19 @@ async def test_an_unknown_peering_leaves_no_record(site: Site, peer: RawPeer) ->
         async with peer.stream("secret", peering_id=(unknown := str(uuid4()))):
             pass
     assert site.server.peering.tracker.status(unknown) == tracker.StreamRecord()
+
+
+async def test_a_wrong_secret_neither_opens_a_peering_nor_spends_its_token(peer: RawPeer) -> None:
+    with pytest.raises(GrpcError) as refusal:
+        await peer.exchange(str(uuid4()))
+    assert refusal.value.status is Status.PERMISSION_DENIED
+    assert await peer.exchange()
+
+
+async def test_a_token_of_an_unknown_peering_is_refused(peer: RawPeer) -> None:
+    request = pb.ExchangeRequest(
+        peering_id=str(uuid4()), establishment_secret=peer.token.establishment_secret
+    )
+    with pytest.raises(GrpcError) as refusal:
+        await peer.unary(protocol.EXCHANGE_SECRET, request.SerializeToString())
+    assert refusal.value.status is Status.PERMISSION_DENIED

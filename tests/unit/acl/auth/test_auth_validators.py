@@ -14,8 +14,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
 
-from proconsul.acl.auth import keys, kubernetes
+from proconsul.acl.auth import keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.claims import MappedClaims
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError, PermissionDeniedError
@@ -245,3 +246,28 @@ async def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path)
             validator(valid | change, "kubernetes")
     with pytest.raises(PermissionDeniedError, match="JWT"):
         await validator(valid, "kubernetes").verify("a", NOW)
+
+
+SIGN_IN = oidc.OidcConfig(oidc_client_secret="s" * 32, allowed_redirect_uris=["https://a.test/"])
+ORIGIN = oidc.SignInOrigin("m", "nonce", "")
+
+
+@pytest.mark.parametrize(
+    "state", ["soon.salt.mac", "9" * 5000 + ".salt.mac"], ids=["no number", "huge number"]
+)
+def test_a_malformed_state_of_a_sign_in_is_refused(state: str) -> None:
+    with pytest.raises(PermissionDeniedError, match="sign in again"):
+        pending_sign_in.resume(SIGN_IN, ORIGIN, state, NOW)
+
+
+def test_a_sign_in_requests_the_configured_scopes_too() -> None:
+    assert oidc.OidcConfig(oidc_scopes=["groups"]).scope == "openid email groups"
+
+
+def test_a_person_without_an_address_needs_no_verified_one() -> None:
+    config = oidc.OidcConfig(claim_mappings={"login": oidc.PERSON_KEY, "email": "email"})
+    assert oidc.person_named_by(config, {"login": "ada"}) == "ada"
+
+
+def test_a_token_is_valid_from_the_first_second_that_the_leeway_allows() -> None:
+    assert verify(signed(nbf=NOW + 60))

@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Signer, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.machines import AGENT, REPLICATION
+from proconsul.domain.enrolment.token_owners import TokenOwner
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import (
@@ -23,7 +25,7 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles
-from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.authority import (
     authorized_updates,
@@ -215,3 +217,26 @@ def test_another_secondary_cannot_use_up_the_space_for_its_removal(
 ) -> None:
     updates = Membership.of(Roles(removals={"x" * ROLES_BYTES_MAX: 1}))
     assert (well_formed(record(), POLICY, sender, updates, now_ns=NOW_NS) == updates) is is_accepted
+
+
+@pytest.mark.parametrize(
+    ("here", "is_local", "has_row"),
+    [("dc1", False, True), ("dc1", True, False), ("shop", False, True), ("depot", False, False)],
+)
+def test_a_token_is_a_machines_only_if_it_is_global_and_no_copy_in_another_branch(
+    here: str, is_local: bool, has_row: bool
+) -> None:
+    ledger = TokenLedger(record(Roles().with_branch("shop").with_branch("depot")), here)
+    token = ACLToken(
+        secret_id="secret",
+        local=is_local,
+        description=TokenOwner("agent", "till", "shop").description,
+    )
+    assert bool(ledger.row_of(token)) == has_row
+
+
+@pytest.mark.parametrize("kind", ["agent", ""])
+def test_the_clone_of_a_machines_token_is_not_restored(kind: str) -> None:
+    server = machine("s1", "dc1")
+    ledger = TokenLedger(record(server, token_row(server, kind, "secret", "accessor")))
+    assert bool(ledger.restorable("secret")) == bool(kind)

@@ -16,17 +16,19 @@ from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import (
+    PRUNED,
     UNLISTED_KEYS,
     Datacenter,
     Endorsement,
     Revocation,
     Revoked,
 )
-from proconsul.domain.federation.mesh_trust import MeshTrust
+from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
+from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.domain.federation.topology import Topology
 from proconsul.enrolment.provisioning import is_key_revoked
 from proconsul.federation.membership.authority import authorized_updates, proven_updates
@@ -300,3 +302,79 @@ def test_a_branch_neither_reserves_nor_revokes_the_signer_of_another() -> None:
     sent = Membership.of(TRUST.with_signers(theirs))
     known = known.merged(Membership.of(*reported_by(known, "dc4", sent, is_primary=True)))
     assert {claim, theirs}.intersection(known.valid_signers()) == {theirs}
+
+
+SIGNER = KnownSigner("dc3", "new-key", ROOT_ID)
+REPORTS: dict[str, tuple[Row, Row]] = {
+    "gateways of a later incarnation": (Datacenter("dc3"), Datacenter("dc3", incarnation=1)),
+    "gateways with a negative version": (Datacenter("dc3"), Datacenter("dc3", version_ns=-1)),
+    "gateways beyond the limit": (
+        Datacenter("dc3", gateways=bytes(branch_rows.GATEWAYS_BYTES_MAX)),
+        Datacenter("dc3", gateways=bytes(branch_rows.GATEWAYS_BYTES_MAX + 1)),
+    ),
+    "roots of a later incarnation": (BranchRoots("dc3"), BranchRoots("dc3", incarnation=1)),
+    "a scope in a key": (NEW, replace(NEW, key_id="dc4@0:key")),
+    "a scope in an invitation": (NEW, replace(NEW, invitation="dc4@0:id")),
+    "a scope in a permanent revocation": (
+        Revocation(Revoked.MACHINE, "id", 0, PRUNED),
+        Revocation(Revoked.MACHINE, "dc4@0:id", 0, PRUNED),
+    ),
+}
+"""A row that is accepted, and a similar one that is not."""
+
+
+@pytest.mark.parametrize("case", REPORTS)
+def test_one_wrong_field_gets_a_row_refused(case: str) -> None:
+    accepted = [
+        list(reported_by(CENTRE, "dc3", Membership.of(row), is_primary=True))
+        for row in REPORTS[case]
+    ]
+    assert list(map(len, accepted)) == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("signer", "is_accepted"),
+    [
+        (SIGNER, True),
+        (replace(SIGNER, revoked=True), False),
+        (replace(SIGNER, key_id="dc4@0:key"), False),
+        (replace(SIGNER, root_id="unknown"), False),
+        (replace(SIGNER, key_id=SECONDARY_SIGNER.key_id), False),
+    ],
+)
+def test_a_branch_may_report_only_a_new_signer_under_a_current_root(
+    signer: KnownSigner, is_accepted: bool
+) -> None:
+    assert branch_rows.accepts_signer(TRUST, MARK, signer) == is_accepted
+
+
+@pytest.mark.parametrize("are_revoked", [False, True])
+def test_revoked_signers_leave_room_for_new_ones(are_revoked: bool) -> None:
+    held = (
+        KnownSigner("dc3", f"key-{at}", ROOT_ID, are_revoked)
+        for at in range(branch_rows.SIGNERS_MAX)
+    )
+    assert branch_rows.accepts_signer(TRUST.with_signers(*held), MARK, SIGNER) == are_revoked
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_cut"), [({}, True), ({"branch": True}, False), ({"incarnation": 1}, False)]
+)
+def test_a_new_branch_is_cut_off_if_it_had_machines_as_a_full_member(
+    fields: dict[str, int], is_cut: bool
+) -> None:
+    assert (
+        bool(branch_rows.implied_cutoffs(record(machine("s3", **fields)), MARK).roles.cutoffs)
+        == is_cut
+    )
+
+
+def test_the_primary_endorses_only_the_unscoped_tombstones_of_present_datacenters() -> None:
+    current = TombstoneBatch("dc1", 0, ())
+    others = TombstoneBatch("dc3", 0, (), is_scoped=True), TombstoneBatch("dc3", 7, ())
+    assert list(endorsed_rows(record(MARK, current, *others)).tombstones.values()) == [current]
+
+
+def test_a_branch_may_report_a_later_row_of_a_server_that_stays_one() -> None:
+    later = replace(OWN, roles=("gateway", "server"), enrolled_s=9)
+    assert list(reported_by(CENTRE, "dc3", Membership.of(later), is_primary=True)) == [later]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -28,6 +30,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.pruning import (
     exposed_signers,
     prunable,
+    server_revocations,
     tombstones_for,
 )
 from proconsul.domain.federation.roles import Roles
@@ -43,7 +46,8 @@ from proconsul.federation.membership.pruning import (
     PruningRound,
     advance,
 )
-from proconsul.federation.membership.retirement import POLL_S, Absences
+from proconsul.federation.membership.retirement import POLL_S, Absences, retire_forever
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from proconsul.util.refusal import Refusal
 from tests.support.listed_machines import leader_with
@@ -224,3 +228,53 @@ def test_only_the_early_tombstone_of_our_server_ends_our_signers(
     after = before.merged(Membership.of(_batch("dc1", "k2")))
     after = after.merged(exposed_signers(before, after, "dc1", 1))
     assert after.valid_signers() == ([theirs] if is_early else [ours, theirs])
+
+
+@pytest.mark.virtual_time
+async def test_a_leader_retires_only_the_absent_clients_of_its_own_datacenter() -> None:
+    absent, alive, foreign = (
+        ListedMachine(datacenter, node, f"k-{node}", f"e-{node}", ("client",), retire_after_s=1)
+        for datacenter, node in (("dc1", "absent"), ("dc1", "alive"), ("dc2", "foreign"))
+    )
+    leader = await leader_with(*BASE, absent, alive, foreign)
+    lan: Any = SimpleNamespace(
+        members=lambda: [SimpleNamespace(name="alive", status=MemberStatus.ALIVE)]
+    )
+    commits = leader.membership.commit = mock.AsyncMock(wraps=leader.membership.commit)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(retire_forever(leader, lan), 10 * POLL_S)
+    assert set(leader.membership.refresh().members()) == {alive, foreign}
+    assert commits.await_count == 1
+
+
+@pytest.mark.parametrize(
+    ("evidence", "is_revoked"),
+    [
+        (token_row(CLIENT, "agent", "secret", "accessor"), False),
+        (token_row(CLIENT, "replication", "secret", "accessor"), True),
+        (Revocation(Revoked.INVITATION, f"invitation/{CLIENT.enrolment_id}"), True),
+    ],
+)
+def test_a_pruned_client_is_revoked_for_good_if_it_may_have_been_a_server(
+    evidence: Row, is_revoked: bool
+) -> None:
+    found = server_revocations(Membership.of(*BASE, CLIENT, evidence), Membership.of(*BASE), "dc1")
+    assert bool(found.revocations) == is_revoked
+
+
+@pytest.mark.parametrize(
+    ("owner", "policy", "is_pruned"),
+    [
+        (CLIENT, HUB, True),
+        (replace(CLIENT, enrolment_id="unknown"), HUB, False),
+        (replace(CLIENT, datacenter="removed"), HUB, True),
+        (replace(CLIENT, datacenter="removed"), replace(HUB, datacenter="dc2"), False),
+        (CLIENT, replace(HUB, datacenter="dc2"), False),
+    ],
+)
+def test_a_token_without_a_machine_is_pruned_by_its_datacenter_or_after_a_removal_by_the_primary(
+    owner: ListedMachine, policy: TrustPolicy, is_pruned: bool
+) -> None:
+    rows = Roles(removals={"removed": 1}), token_row(owner, "agent", "secret", "accessor")
+    record = Membership.of(UNLISTED_KEYS, *rows, _batch("dc1", CLIENT.enrolment_id))
+    assert bool(tombstones_for(record, policy, [], 0)) == is_pruned

@@ -13,19 +13,22 @@ from msgspec.structs import replace
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as c
 from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import Datacenter, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
+from proconsul.enrolment.agent_ca.listing import revocations_of
+from proconsul.enrolment.agent_ca.readmission import check_readmission
 from proconsul.federation.membership import machines, withdrawal
 from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from tests.support import trust_values
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
@@ -192,3 +195,20 @@ def test_a_signer_is_invalid_once_it_is_revoked_or_its_datacenter_is_removed() -
     assert signer in record().valid_signers()
     for update in (Revocation(Revoked.SIGNER, signer.key_id), REMOVED):
         assert [valid.datacenter for valid in record(update).valid_signers()] == ["dc1"]
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+def test_revoking_a_server_again_spares_the_signers_that_came_after_it(is_done: bool) -> None:
+    server = trust_values.machine("s3")
+    marks = [Revocation(kind, server.key_id) for kind in (Revoked.KEY, Revoked.SIGNER) if is_done]
+    rows = revocations_of(trust_values.record(server, *marks), server, 1, "stolen")
+    assert any(row.kind is Revoked.SIGNER for row in rows) != is_done
+
+
+def test_a_branch_readmits_only_its_own_servers() -> None:
+    own, foreign = trust_values.machine("s3", "dc3"), trust_values.machine("s1", "dc1")
+    record = trust_values.record(Roles().with_branch("dc3"), own, foreign)
+    policy = replace(trust_values.POLICY, datacenter="dc3")
+    check_readmission(record, policy, own)
+    with pytest.raises(DomainError, match="only its own servers"):
+        check_readmission(record, policy, foreign)

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from hypothesis import given, strategies
 
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.rbac import allowed_identities
 
@@ -33,3 +38,18 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
 def test_a_service_that_allows_nobody_has_a_matcher_because_none_would_allow_all() -> None:
     (matcher,) = allowed_identities(ServiceAccess({}, others=False))
     assert not any(re.search(matcher.safe_regex.regex, name) for name in ("", "nobody", "\n"))
+
+
+@pytest.mark.parametrize(
+    ("caller", "is_admitted"), [("web", False), ("WEB", False), ("API", True), ("db", True)]
+)
+def test_a_denial_covers_the_other_spellings_of_its_caller(caller: str, is_admitted: bool) -> None:
+    assert ServiceAccess({"web": False, "api": True}, others=True).admits(caller) == is_admitted
+
+
+@pytest.mark.parametrize("http", [None, IntentionHTTPPermission(path_prefix="/admin")])
+def test_the_permissions_of_a_peer_can_depend_on_paths(
+    http: IntentionHTTPPermission | None,
+) -> None:
+    of_peer = ServiceAccess({"web": (IntentionPermission("allow", http),)}, others=False)
+    assert ServiceAccess({}, others=False, peers={"bank": of_peer}).depends_on_paths == bool(http)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from proconsul.mesh.config_entries.destinations import exclusively
 import asyncio
 from itertools import product
 from random import Random
@@ -17,12 +16,20 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.requests import ConfigEntryQuery, IntentionMatchEntry
+from proconsul.domain.mesh.requests import (
+    ConfigEntryQuery,
+    IntentionMatchEntry,
+    IntentionQueryCheck,
+    IntentionQueryMatch,
+    IntentionQueryRequest,
+)
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
+from proconsul.mesh.config_entries.destinations import exclusively
 from proconsul.mesh.config_entries.transition import content
 from proconsul.mesh.intentions.replication import IntentionReplica, Remote
 from proconsul.rpc import methods
 from proconsul.server.acl import replication
+from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
@@ -333,3 +340,25 @@ async def test_all_spellings_of_a_destination_share_one_lock(other: str, waits: 
         _, waiting = await asyncio.wait([writing], timeout=5)
     await writing
     assert bool(waiting) == waits
+
+
+@pytest.mark.parametrize("match", [None, IntentionQueryMatch("sideways")])
+def test_a_match_needs_a_known_type(match: IntentionQueryMatch | None) -> None:
+    with pytest.raises(RequestError, match="must specify a match type"):
+        Server().call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match))
+
+
+def test_an_empty_namespace_is_the_default_one() -> None:
+    server = Server()
+    create(server, row("old", action="deny"))
+    create(server, row("new"))
+    match = IntentionQueryMatch("destination", [IntentionMatchEntry("", "db")])
+    assert (
+        len(server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches[0])
+        == 2
+    )
+    for source in ("old", "new"):
+        check = IntentionQueryCheck("default", source, "", "db", "consul")
+        assert server.call(methods.INTENTION_CHECK, IntentionQueryRequest(check=check)).allowed == (
+            source == "new"
+        )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r
@@ -14,7 +16,7 @@ from proconsul.domain.acl.authorizer import Authorizer, authorizer
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.base import raw_time
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
@@ -22,6 +24,8 @@ from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
+from proconsul.server.acl.source import StoreSource
+from proconsul.settings.acl import AclSettings
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
 from tests.support.blocking import run_blocking
@@ -359,3 +363,158 @@ def test_an_expired_or_deleted_token_cannot_be_cloned() -> None:
     for token in (expiring, deleted):
         with pytest.raises(AclNotFoundError):
             clone(token)
+
+
+OTHER_ID = "aaaaaaaa-0000-4000-8000-000000000001"
+
+
+def _secondary_with(**fields: Any) -> tuple[AclEndpoints, t.ACLToken]:
+    endpoints = AclEndpoints("dc2")
+    token = t.ACLToken(accessor_id=OTHER_ID, secret_id="secret", **fields)
+    run_blocking(
+        endpoints.server.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
+    )
+    return endpoints, token
+
+
+@pytest.mark.parametrize(
+    ("is_local", "is_known", "is_forwarded"),
+    [(True, True, False), (False, True, True), (True, False, True)],
+)
+@pytest.mark.parametrize("method", ["TokenDelete", "Logout"])
+def test_a_secondary_deletes_only_its_local_tokens_itself(
+    method: str, is_local: bool, is_known: bool, is_forwarded: bool
+) -> None:
+    endpoints, token = _secondary_with(local=is_local)
+    if not is_known:
+        endpoints = AclEndpoints("dc2")
+    if method == "TokenDelete":
+        endpoints(method, r.ACLTokenDeleteRequest(token_id=token.accessor_id))
+    elif is_forwarded:
+        endpoints(method, r.ACLLogoutRequest(token=token.secret_id))
+    else:
+        with pytest.raises(PermissionDeniedError, match="via login"):
+            endpoints(method, r.ACLLogoutRequest(token=token.secret_id))
+    assert bool(endpoints.elsewhere) == is_forwarded
+
+
+def test_a_branch_asks_the_primary_about_the_logout_of_unknown_tokens_only() -> None:
+    endpoints, token = _secondary_with(local=True)
+    endpoints.server.is_branch = True
+    with pytest.raises(PermissionDeniedError, match="via login"):
+        endpoints("Logout", r.ACLLogoutRequest(token=token.secret_id))
+    endpoints("Logout", r.ACLLogoutRequest(token="unknown"))
+    assert endpoints.elsewhere == [(methods.ACL_LOGOUT, "dc1")]
+
+
+def test_a_secondary_clones_a_local_token_itself() -> None:
+    endpoints, _ = _secondary_with(local=True)
+    clone = endpoints(
+        "TokenClone", r.ACLTokenSetRequest(acl_token=t.ACLToken(accessor_id=OTHER_ID))
+    )
+    assert (clone.local, endpoints.elsewhere) == (True, [])
+
+
+@pytest.mark.parametrize("given", ["", "new"])
+def test_a_clone_keeps_the_texts_that_the_request_leaves_out(given: str) -> None:
+    endpoints = AclEndpoints()
+    original = endpoints.token(name="old", description="old")
+    wanted = t.ACLToken(accessor_id=original.accessor_id, name=given, description=given)
+    clone = endpoints("TokenClone", r.ACLTokenSetRequest(acl_token=wanted))
+    assert clone.name == clone.description == (given or "old")
+
+
+@pytest.mark.parametrize(
+    ("is_local", "fields", "datacenter"),
+    [
+        (False, {}, "dc1"),
+        (True, {"token_id": "unknown"}, "dc1"),
+        (True, {}, "dc2"),
+        (False, {"token_id_type": t.ID_ACCESSOR}, "dc2"),
+        (False, {"datacenter": "dc3"}, "dc3"),
+    ],
+)
+def test_a_secondary_that_cannot_write_lets_the_primary_resolve_global_tokens(
+    is_local: bool, fields: dict[str, str], datacenter: str
+) -> None:
+    endpoints, _ = _secondary_with(local=is_local)
+    endpoints.server.stall = SimpleNamespace(stops_writes=True)
+    request = r.ACLTokenGetRequest(datacenter="dc2", token_id="secret", token_id_type=t.ID_SECRET)
+    assert endpoints.prepared("TokenRead", replace(request, **fields)).datacenter == datacenter
+
+
+@pytest.mark.parametrize(
+    ("is_primary", "is_local", "stall", "is_final"),
+    [
+        (False, False, "", True),
+        (False, False, "stops_writes", False),
+        (False, True, "stops_writes", True),
+        (True, False, "stops_writes", True),
+        (True, True, "is_behind", False),
+    ],
+)
+def test_a_server_trusts_its_own_row_of_a_token_unless_it_may_have_missed_a_deletion(
+    is_primary: bool, is_local: bool, stall: str, is_final: bool
+) -> None:
+    endpoints, _ = _secondary_with(local=is_local)
+    monitor: Any = SimpleNamespace(
+        stops_writes=stall == "stops_writes", is_behind=stall == "is_behind"
+    )
+    settings = AclSettings(enable_token_replication=True)
+    source = StoreSource(
+        endpoints.server.store, settings, lambda: NOW_NS, is_primary=is_primary, stall=monitor
+    )
+    assert source.token("secret")[0] == is_final
+
+
+def test_an_expanded_token_comes_with_its_roles_and_their_policies() -> None:
+    endpoints = AclEndpoints()
+    policy = endpoints.policy("p")
+    role = endpoints(
+        "RoleSet", r.ACLRoleSetRequest(role=t.ACLRole(name="r", policies=[t.ACLLink(policy.id)]))
+    )
+
+    def expanded(accessor: str) -> Any:
+        request = r.ACLTokenGetRequest(
+            token_id=accessor, token_id_type=t.ID_ACCESSOR, expanded=True
+        )
+        return endpoints("TokenRead", request)
+
+    found = expanded(endpoints.token(roles=[t.ACLLink(role.id)]).accessor_id)
+    assert [row.name for row in found.expanded_roles + found.expanded_policies] == ["r", "p"]
+    assert expanded(endpoints.token().accessor_id).expanded_roles is None
+    assert expanded(OTHER_ID).token is None
+
+
+def test_a_list_by_service_has_only_the_tokens_of_that_service() -> None:
+    endpoints = AclEndpoints()
+    web, _ = (
+        endpoints.token(service_identities=[t.ACLServiceIdentity(name)]) for name in ("web", "db")
+    )
+    listed = endpoints("TokenList", r.ACLTokenListRequest(include_global=True, service_name="web"))
+    assert [row.accessor_id for row in listed.tokens] == [web.accessor_id]
+
+
+@pytest.mark.parametrize(("permissions", "flag"), [(READER, "redacted"), (NOBODY, "removed")])
+def test_a_batch_says_that_tokens_are_withheld_only_if_some_are(
+    permissions: Authorizer, flag: str
+) -> None:
+    endpoints = AclEndpoints()
+    for accessors in (None, [endpoints.token().accessor_id]):
+        response = endpoints(
+            "TokenBatchRead", r.ACLTokenBatchGetRequest(accessor_ids=accessors), permissions
+        )
+        flags = {name for name in ("redacted", "removed") if getattr(response, name)}
+        assert flags == ({flag} if accessors else set())
+
+
+def test_an_update_neither_extends_nor_revives_a_token() -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(expiration_ttl_ns=HOUR_NS // 60)
+    with pytest.raises(ProconsulError, match="Cannot change expiration time"):
+        endpoints.token(
+            accessor_id=token.accessor_id, raw_expiration_time=raw_time(NOW_NS + HOUR_NS)
+        )
+    endpoints.now_ns += HOUR_NS
+    with pytest.raises(ProconsulError, match="Cannot find token"):
+        endpoints.token(accessor_id=token.accessor_id)

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.acl import replication as acl
-from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles
+from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles, ReplicatedTokens
 from proconsul.server.replication.replicator import (
     RateLimits,
     ReplicationSource,
@@ -26,6 +27,7 @@ from proconsul.server.replication.replicator import (
     RoundProgress,
 )
 from proconsul.state.table import POLICIES, ROLES
+from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.acl_in_memory import AclInMemory
 
@@ -218,3 +220,18 @@ async def test_the_status_has_the_message_of_the_last_error() -> None:
     secondary.tokens = [t.ACLToken(accessor_id=_id(1), secret_id="s").hashed()]
     replication = await _rounds(secondary, lambda each: each.status().last_error_message)
     assert "acl:write" in replication.status().last_error_message
+
+
+async def test_a_redacted_secret_is_not_copied_even_if_the_primary_does_not_flag_it() -> None:
+    secondary = Secondary()
+    secondary.tokens = [t.ACLToken(accessor_id=_id(1), secret_id=t.REDACTED)]
+    with pytest.raises(ProconsulError, match="unredacted"):
+        await ReplicatedTokens(secondary.server).whole([_id(1)], (), "replication")
+
+
+def test_a_policy_with_the_same_hash_differs_by_its_datacenters() -> None:
+    version = ReplicatedPolicies(Secondary().server).version
+    everywhere, empty, confined = (
+        replace(_policy(1), datacenters=names) for names in (None, [], ["dc1"])
+    )
+    assert version(everywhere) == version(empty) != version(confined)

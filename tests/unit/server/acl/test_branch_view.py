@@ -6,14 +6,16 @@ from itertools import product
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.branch_secrets import derive_secret
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
-from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.federation.branch_copies.token_lists import list_for_branches
 from proconsul.server.acl.branch_view import BranchAcls
@@ -128,3 +130,50 @@ def test_a_branch_gets_no_token_whose_name_reveals_its_secret() -> None:
     assert view.token(token).name == "ci"
     view, token = _stored(policies=[EVERYWHERE], name=f"ci {SECRET.upper()}")
     assert view.token(token) is None
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"service_identities": [t.ACLServiceIdentity("web")]},
+        {"node_identities": [t.ACLNodeIdentity("n", "shop")]},
+    ],
+)
+def test_a_role_with_only_an_identity_is_copied(fields: dict[str, Any]) -> None:
+    acls, _ = _stored()
+    assert acls.role(t.ACLRole("id", "name", **fields))
+
+
+def test_only_the_secrets_of_our_tokens_are_recognised() -> None:
+    assert [_stored()[0].is_secret(text) for text in (SECRET, ACCESSOR)] == [True, False]
+    assert not _stored(secret_id="anonymous")[0].is_secret("anonymous")
+
+
+def test_a_guessable_secret_is_not_sent_even_if_its_token_is_unknown_here() -> None:
+    with pytest.raises(PermissionDeniedError, match="could guess"):
+        _stored()[0].secret("letmein")
+
+
+@pytest.mark.parametrize("datacenters", [None, ["shop"], ["dc1"]])
+def test_a_templated_policy_is_copied_if_it_is_valid_in_the_branch(
+    datacenters: list[str] | None,
+) -> None:
+    role = t.ACLRole(
+        "id", "name", templated_policies=[t.ACLTemplatedPolicy("builtin/dns", None, datacenters)]
+    )
+    assert _stored()[0].role(role) == (None if datacenters == ["dc1"] else role.hashed())
+
+
+def test_a_copy_differs_from_its_token_only_in_the_secret() -> None:
+    acls, token = _stored(policies=[EVERYWHERE])
+    assert acls.token(token) == replace(token, secret_id=acls.derive(SECRET)).hashed()
+    assert acls.policy(None) is None
+
+
+def test_a_revoked_token_is_not_copied() -> None:
+    machine = ListedMachine("dc1", "web", "key", "enrolment", ("client",))
+    row = token_row(machine, "dns", SECRET, ACCESSOR)
+    acls, token = _stored(
+        Membership.of(machine, row, Revocation(Revoked.TOKEN, row.id)), policies=[EVERYWHERE]
+    )
+    assert acls.token(token) is None

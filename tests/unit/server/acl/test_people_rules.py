@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import get_args
+from typing import Any, get_args
+from unittest import mock
 from uuid import uuid4
 
 import pytest
 
-from proconsul.domain.acl.authorizer import Permission, authorizer
+from proconsul.domain.acl.authorizer import NOBODY, Permission, authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.ready_roles import dialling_role
 from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
@@ -20,8 +21,11 @@ from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.people import CertifiedPerson
 from proconsul.domain.mesh.ca.types import IndexedCARoots
+from proconsul.mesh.ca import people
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.requesters import NAME_CHARS_MAX, NAMES_MAX, with_certified_name
 from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.unit.server.acl.test_method_permissions import NEEDS
 
@@ -121,3 +125,43 @@ def test_any_number_of_people_displaces_no_revoked_machine() -> None:
     markers = anchors(Membership.of(machine, *revocations, *people)).federation.excluded_markers
     assert exclusions.marker_of(machine) in markers
     assert len(markers) == 1 + PEOPLE_MAX
+
+
+def _names(count: int) -> tuple[str, ...]:
+    return tuple(f"name-{number}" for number in range(count))
+
+
+@pytest.mark.parametrize(
+    ("name", "earlier", "fits"),
+    [
+        ("web", _names(NAMES_MAX - 1), True),
+        ("web", _names(NAMES_MAX), False),
+        ("w" * NAME_CHARS_MAX, (), True),
+        ("w" * (NAME_CHARS_MAX + 1), (), False),
+        ("web", ("*",), False),
+    ],
+    ids=["most names", "too many", "longest name", "too long", "after a wildcard"],
+)
+def test_certified_names_beyond_the_limits_become_a_wildcard(
+    name: str, earlier: tuple[str, ...], fits: bool
+) -> None:
+    assert set(with_certified_name(name, earlier)) == ({name, *earlier} if fits else {"*"})
+
+
+@pytest.mark.parametrize(("signed_in_ns", "is_kept"), [(4, False), (5, False), (6, True)])
+def test_the_note_of_a_removed_person_stays_only_after_a_later_sign_in(
+    signed_in_ns: int, is_kept: bool
+) -> None:
+    assert (
+        bool(people._after_closing(5, CertifiedPerson("ada", signed_in_ns=signed_in_ns))) == is_kept
+    )
+    assert people._after_closing(5, None) is None
+
+
+@pytest.mark.parametrize(("secret", "has_acls"), [("", True), ("secret", False)])
+async def test_nobody_is_a_person_without_a_secret_or_without_acls(
+    secret: str, has_acls: bool
+) -> None:
+    resolver = mock.Mock(enabled=has_acls, **{"peek.return_value": (True, None)})
+    unused: Any = None
+    assert await people.PersonalLeaves(unused, resolver, unused).token_of(secret, NOBODY) is None
