@@ -12,9 +12,10 @@ from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.enrolment import token_claims
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.federation.cluster_tokens import DESCRIPTION_PREFIX
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.domain.federation.token_ledger import token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens
 from proconsul.enrolment.client import enrol
@@ -22,6 +23,7 @@ from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
+from proconsul.server.acl import machine_tokens
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.listed_machines import leader_with
@@ -137,3 +139,42 @@ async def test_a_machine_cannot_claim_a_reserved_secret_or_an_accessor(cluster: 
         assert cluster.has_token(secret) == (secret == SECRET)
     with pytest.raises(PermissionDeniedError, match="not listed yet"):
         await claims.authenticate(await leader_with(), sign_claim(CLAIM, certificate, key))
+
+
+WEB = ListedMachine("dc1", "web", "key", "enrolment", ("client",))
+OF_WEB = "dns token of enrolled node web in dc1"
+
+
+@pytest.mark.parametrize(
+    ("fields", "original", "is_listed"),
+    [
+        ({}, None, False),
+        ({"description": OF_WEB}, None, True),
+        ({}, ACLToken(secret_id="original", description=OF_WEB), True),
+        ({}, ACLToken(secret_id="original"), False),
+        ({"description": DESCRIPTION_PREFIX + "dc1"}, None, True),
+        ({"description": DESCRIPTION_PREFIX + "dc1", "local": True}, None, False),
+        ({"description": DESCRIPTION_PREFIX + "dc9"}, None, False),
+        ({"description": "dc1"}, None, False),
+    ],
+)
+async def test_an_operators_token_is_listed_if_it_stands_for_that_of_a_machine_or_a_cluster(
+    fields: dict[str, object], original: ACLToken | None, is_listed: bool
+) -> None:
+    leader = await leader_with(WEB)
+    await machine_tokens.before_write(
+        leader, replace(ACLToken(secret_id=SECRET), **fields), original
+    )
+    assert bool(leader.membership.ledger.listed(SECRET)) == is_listed
+
+
+@pytest.mark.parametrize("has_managed_ca", [False, True])
+async def test_deleting_a_lost_token_revokes_only_its_own_row(has_managed_ca: bool) -> None:
+    rows = (token_row(WEB, "dns", name, name) for name in ("kept", "lost"))
+    leader = await leader_with(WEB, *rows, agent_ca_enabled=has_managed_ca)
+    await machine_tokens.before_delete(leader, None, "LOST")
+    ledger = leader.membership.ledger
+    assert (bool(ledger.restorable("kept")), bool(ledger.restorable("lost"))) == (
+        True,
+        not has_managed_ca,
+    )

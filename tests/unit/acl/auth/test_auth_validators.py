@@ -271,3 +271,22 @@ def test_a_person_without_an_address_needs_no_verified_one() -> None:
 
 def test_a_token_is_valid_from_the_first_second_that_the_leeway_allows() -> None:
     assert verify(signed(nbf=NOW + 60))
+
+
+async def test_the_errors_and_annotations_of_kubernetes_count(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
+    reviews = "/apis/authentication.k8s.io/v1/tokenreviews"
+    status = {"authenticated": True, "user": {"username": "system:serviceaccount:shop:web"}}
+    async with serving_issuer() as api:
+        remote = validator(
+            {"Host": api.url, "CACert": "x", "ServiceAccountJWT": signed()}, "kubernetes"
+        )
+        metadata = {"annotations": {kubernetes.NAME_ANNOTATION: "till"}}
+        api.documents["/api/v1/namespaces/shop/serviceaccounts/web"] = {"metadata": metadata}
+        api.documents[reviews] = {"status": status}
+        assert (await remote.verify(signed(), NOW)).variables["serviceaccount.name"] == "till"
+        api.documents[reviews] = {"status": status | {"error": "it was revoked"}}
+        with pytest.raises(PermissionDeniedError, match="it was revoked"):
+            await remote.verify(signed(), NOW)
