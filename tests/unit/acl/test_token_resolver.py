@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.remote_rows import Environment, RowCache
+from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS, Environment, RowCache
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
@@ -435,3 +435,34 @@ async def test_forgetting_a_row_drops_the_authorizers_that_may_depend_on_it(
         await resolver.resolve(secret)
     resolver.forget(noun, row_id)
     assert [secret for secret in ("s", "") if secret not in resolver._known] == forgotten
+
+
+@pytest.mark.parametrize(
+    ("index", "is_cached"), [(INDEX_WITHOUT_TOKENS, False), (INDEX_WITHOUT_TOKENS + 1, True)]
+)
+async def test_a_missing_token_is_remembered_only_if_the_servers_have_tokens(
+    index: int, is_cached: bool
+) -> None:
+    world = World()
+    world.servers.index_without = index
+    with pytest.raises(errors.AclNotFoundError):
+        await world.reads("unknown")
+    assert (world.resolver._remote.tokens.get("unknown") is not None) == is_cached
+
+
+async def test_a_token_is_valid_up_to_its_last_instant() -> None:
+    world = World()
+    world.servers.tokens["s"] = replace(TOKEN, raw_expiration_time=raw_time(int(world.now * 1e9)))
+    assert await world.reads()
+
+
+@pytest.mark.parametrize("down_policy", ["deny", "extend-cache", "async-cache"])
+async def test_a_deleted_token_ends_with_its_ttl_unless_it_is_refreshed_in_the_background(
+    down_policy: str,
+) -> None:
+    world = World(down_policy=down_policy)
+    assert await world.reads()
+    del world.servers.tokens["s"]
+    world.now += 30
+    (result,) = await asyncio.gather(world.reads(), return_exceptions=True)
+    assert isinstance(result, errors.AclNotFoundError) == (down_policy != "async-cache")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.grants import GrantRequest
-from proconsul.domain.enrolment.invitations import InviteRequest
+from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
@@ -18,6 +19,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.enrolment import branch_grants, invitation_rules
 from proconsul.enrolment.admission import admitting_roles
+from proconsul.enrolment.issuer import to_inviter
 from tests.support import trust_values
 from tests.support.trust_values import (
     NOW_NS,
@@ -128,3 +130,15 @@ def test_a_branchs_name_can_be_withdrawn_even_beyond_the_limit(
         branch_grants.changed_roles(roles, GrantRequest(target="shop", services=("web",)), "dc1")
     withdrawal = GrantRequest(target="shop", services=("till",), withdraw=True)
     assert not branch_grants.changed_roles(roles, withdrawal, "dc1").may_serve("shop", "till")
+
+
+@pytest.mark.parametrize(
+    ("is_branch", "inviter", "routed_to"),
+    [(True, "dc2", "dc2"), (True, "dc3", "dc1"), (False, "dc2", "dc1")],
+)
+def test_only_a_branch_redeems_its_own_invitations(
+    is_branch: bool, inviter: str, routed_to: str
+) -> None:
+    config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
+    context: Any = SimpleNamespace(is_branch=is_branch, datacenter="dc2", config=config)
+    assert to_inviter(context, RedeemRequest(datacenter=inviter)).datacenter == routed_to

@@ -13,13 +13,15 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by
-from proconsul.domain.federation.branch_views import view_for
+from proconsul.domain.federation.branch_views import view_for, without_reason
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import (
     PRUNED,
     UNLISTED_KEYS,
     Datacenter,
     Endorsement,
+    Generation,
+    ListedMachine,
     Revocation,
     Revoked,
 )
@@ -30,6 +32,7 @@ from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.domain.federation.topology import Topology
+from proconsul.domain.operator.lineage import Lineage
 from proconsul.enrolment.provisioning import is_key_revoked
 from proconsul.federation.membership.authority import authorized_updates, proven_updates
 from proconsul.federation.membership.branch_authority import signed_updates
@@ -378,3 +381,27 @@ def test_the_primary_endorses_only_the_unscoped_tombstones_of_present_datacenter
 def test_a_branch_may_report_a_later_row_of_a_server_that_stays_one() -> None:
     later = replace(OWN, roles=("gateway", "server"), enrolled_s=9)
     assert list(reported_by(CENTRE, "dc3", Membership.of(later), is_primary=True)) == [later]
+
+
+@pytest.mark.parametrize(
+    ("server", "is_learned"), [(VICTIM, True), (machine("unlisted", "dc1"), False), (OWN, False)]
+)
+def test_a_branch_passes_on_only_the_generations_of_listed_servers_of_full_members(
+    server: ListedMachine, is_learned: bool
+) -> None:
+    generation = Generation(server.datacenter, server.node, server.key_id, Lineage("cluster", 1))
+    assert (
+        bool(signed_updates(CENTRE, "dc3", Membership.of(generation), {"dc1"}).generations)
+        == is_learned
+    )
+
+
+def test_a_revocation_stays_permanent_without_its_reason() -> None:
+    assert without_reason(Revocation(Revoked.MACHINE, "id", 0, PRUNED)).is_permanent
+
+
+def test_the_limit_on_changes_of_roles_does_not_block_a_revocation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(branch_rows, "ROLE_CHANGES_MAX", -1)
+    assert not _after(CENTRE, revocation(OWN)).is_active(OWN)

@@ -12,16 +12,17 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as c
+from proconsul.domain.enrolment.agent_ca import Readmission
 from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Datacenter, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.agent_ca.listing import revocations_of
-from proconsul.enrolment.agent_ca.readmission import check_readmission
+from proconsul.enrolment.agent_ca.readmission import ReadmissionClient, check_readmission
 from proconsul.federation.membership import machines, withdrawal
 from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
@@ -212,3 +213,13 @@ def test_a_branch_readmits_only_its_own_servers() -> None:
     check_readmission(record, policy, own)
     with pytest.raises(DomainError, match="only its own servers"):
         check_readmission(record, policy, foreign)
+
+
+@pytest.mark.parametrize(
+    ("is_revoked", "reason"), [(True, "our key is revoked"), (False, "it has no signer")]
+)
+async def test_a_server_learns_why_it_is_not_readmitted(is_revoked: bool, reason: str) -> None:
+    client = ReadmissionClient(await leader_with(), mock.Mock(), mock.Mock(), mock.Mock())
+    rows = Membership.of(Revocation(Revoked.KEY, "key")).encode() if is_revoked else None
+    with pytest.raises(DomainError, match=reason):
+        await client.apply("dc2", Readmission(rows))

@@ -10,6 +10,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.domain.acl import types as t
@@ -19,6 +20,7 @@ from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, RowKind, TreeChanges
 from proconsul.domain.kv.sharing import SharedPrefix
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.federation.sync import publisher
 from proconsul.federation.sync.feed import Feed, Offer, OfferedTree
 from proconsul.federation.sync.history import RowHistory
@@ -391,3 +393,18 @@ async def test_a_site_gets_no_more_of_a_state_with_a_tree_that_it_has_lost() -> 
         second = await feed.respond("shop", ChangesRequest(target=first.tag), offer_of("prices/"))
         feed.reset()
         assert [tree.share.prefix for tree in second.shares or ()] == ["prices/"]
+
+
+@pytest.mark.parametrize("source", ["till", "office"])
+async def test_a_changed_intention_keeps_its_row_unless_it_gets_other_services(
+    source: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "proconsul")
+    async with federated() as pair:
+        intention = Intention(source_name="till", destination_name="web", action="deny")
+        row_id = await pair.primary.rpc(methods.INTENTION_APPLY, op="create", intention=intention)
+        await pair.converged()
+        changed = replace(intention, id=row_id, source_name=source, action="allow")
+        await pair.primary.rpc(methods.INTENTION_APPLY, op="update", intention=changed)
+        await pair.converged()
+    assert ("till => web (deny)" in caplog.text) == (source != "till")

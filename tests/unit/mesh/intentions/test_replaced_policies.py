@@ -362,3 +362,13 @@ def test_an_empty_namespace_is_the_default_one() -> None:
         assert server.call(methods.INTENTION_CHECK, IntentionQueryRequest(check=check)).allowed == (
             source == "new"
         )
+
+
+def test_a_secondary_logs_the_intentions_that_it_deletes(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    server: Any = Secondary()
+    for number, source in enumerate(("old", "new"), 1):
+        stored = ixn.with_hash(replace(row(source), id=str(UUID(int=number))))
+        commit(IntentionReplica(server), Remote([stored], []))
+    assert "old => db (allow)" in caplog.text
+    assert "new => db" not in caplog.text

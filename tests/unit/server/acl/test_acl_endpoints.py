@@ -19,12 +19,13 @@ from proconsul.domain.base import raw_time
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE
-from proconsul.server.acl.source import StoreSource
+from proconsul.server.acl.source import StoreSource, store_source
 from proconsul.settings.acl import AclSettings
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
@@ -518,3 +519,23 @@ def test_an_update_neither_extends_nor_revives_a_token() -> None:
     endpoints.now_ns += HOUR_NS
     with pytest.raises(ProconsulError, match="Cannot find token"):
         endpoints.token(accessor_id=token.accessor_id)
+
+
+@pytest.mark.parametrize(("life_ns", "error"), [(-1, "before CreateTime"), (0, "less than 1m")])
+def test_a_token_that_ends_too_soon_is_refused_with_the_reason(life_ns: int, error: str) -> None:
+    with pytest.raises(ProconsulError, match=error):
+        AclEndpoints().token(raw_expiration_time=raw_time(NOW_NS + life_ns))
+
+
+def test_the_description_of_a_confined_token_may_be_repeated() -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(description="gateway token of enrolled node g1 in dc1")
+    assert endpoints.token(accessor_id=token.accessor_id, description=token.description)
+
+
+def test_a_secret_that_is_not_ascii_is_only_unknown_beside_the_token_of_the_servers() -> None:
+    endpoints = AclEndpoints()
+    run_blocking(endpoints.server.set_metadata(SERVER_TOKEN, "secret"))
+    source = store_source(endpoints.server)
+    assert source.token("secret")[1]
+    assert source.token("s\u00e9cret") == (True, None)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -14,12 +16,16 @@ from msgspec.structs import replace
 from proconsul.app.server import Server
 from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of
 from proconsul.cluster.server_members import server_of
+from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
+from proconsul.domain.acl.types import ACLAuthMethod, ACLLink, ACLToken
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.removal import RemovalRequest
 from proconsul.domain.federation.roles import ROLES, Roles
-from proconsul.domain.federation.states import FederationState
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.client import enrol
+from proconsul.federation.primary.removal.enforcement import purge
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.rbac import allowed_identities
@@ -28,10 +34,12 @@ from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
 from proconsul.rpc.server.admitted_peers import AdmittedPeers
 from proconsul.server.verification.verifier import VerifiedServer
+from proconsul.state.table import AUTH_METHODS, TOKENS
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.grpc_support import connected
+from tests.support.listed_machines import leader_with
 from tests.support.promotion_support import federation
 from tests.support.server_support import identity
 from tests.support.single_server import call, leading_server
@@ -229,3 +237,36 @@ async def test_a_removal_counts_failed_servers_but_not_those_that_left(
         monkeypatch.setattr(server.network.gossip.verified_lan, "servers", lambda: verified)
         removal = await call(server, "Federation.Remove", target="dc3", dry_run=True)
         assert removal.servers == ("FAILED.dc3",)
+
+
+@pytest.mark.parametrize(("target", "is_purged"), [("dc2", True), ("dc3", False), ("dc1", False)])
+async def test_only_the_gateways_and_logins_of_another_removed_datacenter_are_purged(
+    target: str, is_purged: bool
+) -> None:
+    leader = await leader_with(Roles(removals={"dc1": 1, "dc2": 1}))
+    leader.shared_writes = SimpleNamespace(admit=nullcontext)
+    leader.barrier = mock.AsyncMock()
+    for number, name in enumerate(("dc1", "dc2", "dc3")):
+        method = ACLAuthMethod(f"consul-k8s-component-auth-method-{name}", "jwt")
+        login = ACLToken(
+            f"aaaaaaaa-0000-4000-8000-00000000000{number}", name, auth_method=method.name
+        )
+        await leader.apply(MessageType.ACL_AUTH_METHOD_SET, ACLAuthMethodBatchSetRequest([method]))
+        await leader.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([login]))
+        state = FederationStateRequest(op="upsert", state=FederationState(datacenter=name))
+        await leader.apply(MessageType.FEDERATION_STATE, state)
+    await purge(leader, target)
+    store = leader.store
+    for rows in (TOKENS.rows(store.tables), AUTH_METHODS.rows(store.tables)):
+        assert len(rows) == 3 - is_purged
+    assert (store.federation.get(target).value is None) == is_purged
+
+
+async def test_a_local_token_removes_no_datacenter() -> None:
+    async with leading_server() as server:
+        management = ACLToken(local=True, policies=[ACLLink(name="global-management")])
+        token = await call(server, "ACL.TokenSet", acl_token=management)
+        removal = await call(
+            server, "Federation.Remove", target="dc2", force=True, token=token.secret_id
+        )
+        assert "a local token is not valid" in removal.refusal
