@@ -14,8 +14,9 @@ from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, Token
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.federation.cluster_tokens import DESCRIPTION_PREFIX
 from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.token_ledger import token_hash, token_row
+from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens
 from proconsul.enrolment.client import enrol
@@ -178,3 +179,13 @@ async def test_deleting_a_lost_token_revokes_only_its_own_row(has_managed_ca: bo
         True,
         not has_managed_ca,
     )
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_machine_adopts_an_unlisted_token_only_if_it_was_issued_to_it(is_own: bool) -> None:
+    ledger = TokenLedger(Membership.of(WEB))
+    stored = ACLToken(secret_id=SECRET, description=OF_WEB)
+    row = claims.claimable_token(
+        ledger, WEB, HeldToken("dns", SECRET, is_own=is_own), stored, is_usable=True
+    )
+    assert bool(row and row.enrolment_id) == is_own

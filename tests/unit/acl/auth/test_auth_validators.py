@@ -6,6 +6,7 @@ import asyncio
 import hmac
 import json
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +14,12 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
+from msgspec.structs import replace
 
 from proconsul.acl.auth import keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator
 from proconsul.domain.acl import oidc
-from proconsul.domain.acl.claims import MappedClaims
+from proconsul.domain.acl.claims import JwtConfig, MappedClaims
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
@@ -290,3 +292,41 @@ async def test_the_errors_and_annotations_of_kubernetes_count(
         api.documents[reviews] = {"status": status | {"error": "it was revoked"}}
         with pytest.raises(PermissionDeniedError, match="it was revoked"):
             await remote.verify(signed(), NOW)
+
+
+def test_the_state_of_a_sign_in_may_not_have_other_characters() -> None:
+    with pytest.raises(PermissionDeniedError, match="sign in again"):
+        pending_sign_in.resume(SIGN_IN, ORIGIN, f"{NOW + 60}.salt.\u00e9", NOW)
+
+
+def test_only_an_address_is_folded_to_lower_case() -> None:
+    config = oidc.OidcConfig(claim_mappings={"login": oidc.PERSON_KEY})
+    with pytest.raises(PermissionDeniedError, match="lower-case"):
+        oidc.person_named_by(config, {"login": "Ada"})
+
+
+@pytest.mark.parametrize(
+    ("length", "is_valid"), [(oidc.SECRET_CHARS_MIN, True), (oidc.SECRET_CHARS_MIN - 1, False)]
+)
+def test_a_client_secret_has_a_least_length(length: int, is_valid: bool) -> None:
+    config = replace(
+        SIGN_IN,
+        oidc_discovery_url="https://a.test",
+        oidc_client_id="id",
+        oidc_client_secret="s" * length,
+    )
+    with nullcontext() if is_valid else pytest.raises(DomainError, match="at least"):
+        config.validate_client()
+
+
+def test_a_ca_certificate_may_accompany_its_url() -> None:
+    JwtConfig(jwks_url="https://a.test", jwks_ca_cert="pem").validate()
+
+
+async def test_a_token_that_names_a_key_is_verified_only_with_that_one() -> None:
+    async with serving_issuer() as issuer:
+        remote = validator(issuer.config(JWKSURL=f"{issuer.url}/keys"))
+        assert await remote.verify(issuer.sign(), time.time())
+        issuer.key_id = "another"
+        with pytest.raises(PermissionDeniedError, match="no known key"):
+            await remote.verify(issuer.sign(), time.time())

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -27,6 +29,7 @@ from proconsul.domain.federation.promotion import RolesResponse
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.operator.lineage import Lineage
+from proconsul.federation.membership import gate
 from proconsul.federation.membership.authority import (
     authorized_updates,
     check_server_name,
@@ -240,3 +243,15 @@ def test_the_clone_of_a_machines_token_is_not_restored(kind: str) -> None:
     server = machine("s1", "dc1")
     ledger = TokenLedger(record(server, token_row(server, kind, "secret", "accessor")))
     assert bool(ledger.restorable("secret")) == bool(kind)
+
+
+@pytest.mark.parametrize(
+    ("name", "viewer"), [("server.shop.consul", ""), ("server.dc1.consul", "shop")]
+)
+def test_a_branch_exchanges_its_whole_record_only_with_its_own_servers(
+    name: str, viewer: str
+) -> None:
+    config = SimpleNamespace(identity=SimpleNamespace(domain="consul"))
+    context = SimpleNamespace(is_branch=True, datacenter="shop", config=config)
+    parts = mock.Mock(_context=context, **{"_membership.branch_of.return_value": ""})
+    assert gate.ExchangeGate.viewer(parts, PeerInfo(("10.0.0.1", 1), (name,))) == viewer

@@ -405,3 +405,32 @@ def test_the_limit_on_changes_of_roles_does_not_block_a_revocation(
 ) -> None:
     monkeypatch.setattr(branch_rows, "ROLE_CHANGES_MAX", -1)
     assert not _after(CENTRE, revocation(OWN)).is_active(OWN)
+
+
+def test_a_branch_cannot_exceed_its_servers_by_changing_the_roles_of_a_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    known = CENTRE.merged(Membership.of(NEW))
+    server = replace(NEW, roles=("server",), enrolled_s=9)
+    for limit, accepted in ((2, [server]), (1, [])):
+        monkeypatch.setattr(branch_rows, "SERVERS_MAX", limit)
+        assert list(reported_by(known, "dc3", Membership.of(server), is_primary=True)) == accepted
+
+
+@pytest.mark.parametrize("row", [NEW, revocation(OWN)])
+def test_a_row_that_is_known_is_not_accepted_again(row: Row) -> None:
+    assert not list(reported_by(_after(CENTRE, row), "dc3", Membership.of(row), is_primary=True))
+
+
+@pytest.mark.parametrize(("roles", "is_marked"), [(MARK.with_branch("dc4"), False), (MARK, True)])
+def test_a_branch_passes_on_no_machine_of_another_branch(roles: Roles, is_marked: bool) -> None:
+    signed = sign_listing(PRIMARY_SIGNER, machine("s4", "dc4", branch=is_marked or UNSET))
+    assert not signed_updates(record(roles), "dc3", Membership.of(signed), {"dc1"}).machines
+
+
+def test_a_branch_reports_the_generations_of_its_servers_only() -> None:
+    rows = [Generation("dc3", row.node, row.key_id, Lineage("cluster", 1)) for row in (OWN, NEW)]
+    assert (
+        list(reported_by(_after(CENTRE, NEW), "dc3", Membership.of(*rows), is_primary=True))
+        == rows[:1]
+    )

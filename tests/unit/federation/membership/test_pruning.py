@@ -18,7 +18,11 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_views import view_for
-from proconsul.domain.federation.exclusions import marker_of, service_revocations
+from proconsul.domain.federation.exclusions import (
+    marker_of,
+    service_revocations,
+    services_by_enrolment,
+)
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.membership_rows import (
     UNLISTED_KEYS,
@@ -50,6 +54,7 @@ from proconsul.federation.membership.retirement import POLL_S, Absences, retire_
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from proconsul.util.refusal import Refusal
+from tests.support import trust_values
 from tests.support.listed_machines import leader_with
 
 CLIENT = ListedMachine("dc1", "c1", "k1", "e1", ("client",))
@@ -278,3 +283,22 @@ def test_a_token_without_a_machine_is_pruned_by_its_datacenter_or_after_a_remova
     rows = Roles(removals={"removed": 1}), token_row(owner, "agent", "secret", "accessor")
     record = Membership.of(UNLISTED_KEYS, *rows, _batch("dc1", CLIENT.enrolment_id))
     assert bool(tombstones_for(record, policy, [], 0)) == is_pruned
+
+
+@pytest.mark.parametrize(
+    ("later_rows", "is_exposed"),
+    [((), True), ((SERVER,), False), ((Roles(removals={"dc1": 1}),), False)],
+)
+def test_our_signers_are_revoked_only_if_an_active_server_has_vanished(
+    later_rows: tuple[Row, ...], is_exposed: bool
+) -> None:
+    found = exposed_signers(trust_values.record(SERVER), trust_values.record(*later_rows), "dc1", 1)
+    assert bool(found.revocations) == is_exposed
+
+
+def test_the_service_names_that_a_branch_reports_count_only_for_itself() -> None:
+    rows = (
+        Revocation(Revoked.MACHINE, "e1/web"),
+        Revocation(Revoked.MACHINE, "e3/db").scoped("shop@0:"),
+    )
+    assert services_by_enrolment(Membership.of(*rows)) == {"e1": ["web"]}

@@ -223,3 +223,10 @@ async def test_a_server_learns_why_it_is_not_readmitted(is_revoked: bool, reason
     rows = Membership.of(Revocation(Revoked.KEY, "key")).encode() if is_revoked else None
     with pytest.raises(DomainError, match=reason):
         await client.apply("dc2", Readmission(rows))
+
+
+async def test_a_key_selects_one_of_the_machines_that_share_a_name() -> None:
+    namesake = replace(WEB, key_id="other-key", enrolment_id="other")
+    leader = await leader_with(WEB, namesake)
+    await Revoker(leader).revoke("web", key="other")
+    assert leader.membership.refresh().members() == [WEB]

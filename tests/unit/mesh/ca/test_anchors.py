@@ -17,7 +17,7 @@ from proconsul.client.models import TrustAnchorBundle
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.branch_rows import reported_by
-from proconsul.domain.federation.exclusions import REVOKED_SERVER_S
+from proconsul.domain.federation.exclusions import REVOKED_SERVER_S, expelled_holders
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
@@ -318,3 +318,18 @@ async def test_the_built_in_proxy_takes_the_anchors_and_closes_at_a_cutoff(cutof
     )
     certificates.take_anchors.assert_called_once_with("pem", {})
     assert connection.cancel.call_count == cutoffs
+
+
+@pytest.mark.parametrize("active", [False, True])
+def test_a_datacenter_signs_under_a_root_only_while_that_is_active(active: bool) -> None:
+    root = row(ROOT, ROOT.intermediate(), active=active)
+    assert all_sign_under(root.id, [[root]]) == active
+
+
+@pytest.mark.parametrize(
+    ("roles", "is_expelled"), [(Roles(), True), (Roles().with_branch("dc2"), False)]
+)
+def test_a_removed_datacenter_is_expelled_only_if_it_was_a_full_member(
+    roles: Roles, is_expelled: bool
+) -> None:
+    assert bool(expelled_holders(roles.with_removal("dc2", removed=True))) == is_expelled

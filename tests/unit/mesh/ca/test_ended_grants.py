@@ -184,8 +184,20 @@ def test_a_late_machine_row_counts_and_forged_counters_cause_no_more_markers() -
 async def test_the_leaves_of_a_departed_edge_end_although_it_had_no_grant(
     role: str, is_ended: bool, reason: str
 ) -> None:
-    leader = await leader_with(replace(APP, roles=(role,)), token_row(APP, role, "secret", ACCESSOR))
+    leader = await leader_with(
+        replace(APP, roles=(role,)), token_row(APP, role, "secret", ACCESSOR)
+    )
     leaf = await sign(leader, "app", role)
     assert not is_refused(leader, leaf)
     await leader.membership.commit(replace(revocation(APP), reason=reason))
     assert is_refused(leader, leaf) == is_ended
+
+
+async def test_the_leaf_of_a_role_through_another_machine_ends_with_that_machines_grant() -> None:
+    token = token_row(APP, "edge", "secret", ACCESSOR)
+    leader = await leader_with(
+        replace(APP, roles=("edge",)), OTHER, token, Grant(OTHER.enrolment_id, "web", 1)
+    )
+    leaf = await sign(leader, "other", "web")
+    await change(leader, "other", "web", withdraw=True)
+    assert is_refused(leader, leaf)

@@ -12,6 +12,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
 )
+from proconsul.mesh.envoy import rbac
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.rbac import allowed_identities
 
@@ -53,3 +54,17 @@ def test_the_permissions_of_a_peer_can_depend_on_paths(
 ) -> None:
     of_peer = ServiceAccess({"web": (IntentionPermission("allow", http),)}, others=False)
     assert ServiceAccess({}, others=False, peers={"bank": of_peer}).depends_on_paths == bool(http)
+
+
+@pytest.mark.parametrize("actions", [("deny", "deny"), ("allow", "allow")])
+def test_permissions_never_become_an_empty_list_of_rules_which_envoy_refuses(
+    actions: tuple[str, ...],
+) -> None:
+    found = list(
+        rbac._allowances(
+            [(action, rbac._matches(IntentionPermission(action))) for action in actions]
+        )
+    )
+    assert [[rule.any for rule in row.and_rules.rules] for row in found] == [
+        [True]
+    ] * actions.count("allow")

@@ -235,3 +235,9 @@ def test_a_policy_with_the_same_hash_differs_by_its_datacenters() -> None:
         replace(_policy(1), datacenters=names) for names in (None, [], ["dc1"])
     )
     assert version(everywhere) == version(empty) != version(confined)
+
+
+def test_a_role_with_the_same_hash_differs_by_its_identities() -> None:
+    version = ReplicatedRoles(Secondary().server).version
+    role = t.ACLRole(_id(1), "role")
+    assert version(role) != version(replace(role, service_identities=[t.ACLServiceIdentity("web")]))
