@@ -29,10 +29,10 @@ from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
-from tests.support import trust_values
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
+    POLICY,
     READMITTED,
     REMOVED,
     SECONDARY_SIGNER,
@@ -200,19 +200,20 @@ def test_a_signer_is_invalid_once_it_is_revoked_or_its_datacenter_is_removed() -
 
 @pytest.mark.parametrize("is_done", [False, True])
 def test_revoking_a_server_again_spares_the_signers_that_came_after_it(is_done: bool) -> None:
-    server = trust_values.machine("s3")
+    server = machine("s3")
     marks = [Revocation(kind, server.key_id) for kind in (Revoked.KEY, Revoked.SIGNER) if is_done]
-    rows = revocations_of(trust_values.record(server, *marks), server, 1, "stolen")
+    rows = revocations_of(record(server, *marks), server, 1, "stolen")
     assert any(row.kind is Revoked.SIGNER for row in rows) != is_done
 
 
 def test_a_branch_readmits_only_its_own_servers() -> None:
-    own, foreign = trust_values.machine("s3", "dc3"), trust_values.machine("s1", "dc1")
-    record = trust_values.record(Roles().with_branch("dc3"), own, foreign)
-    policy = replace(trust_values.POLICY, datacenter="dc3")
-    check_readmission(record, policy, own)
+    own = machine("s3", "dc3")
+    foreign = machine("s1", "dc1")
+    known = record(Roles().with_branch("dc3"), own, foreign)
+    policy = replace(POLICY, datacenter="dc3")
+    check_readmission(known, policy, own)
     with pytest.raises(DomainError, match="only its own servers"):
-        check_readmission(record, policy, foreign)
+        check_readmission(known, policy, foreign)
 
 
 @pytest.mark.parametrize(
