@@ -19,8 +19,9 @@ from msgspec.structs import replace
 from proconsul.acl.auth import keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator
 from proconsul.domain.acl import oidc
-from proconsul.domain.acl.claims import JwtConfig, MappedClaims
-from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.acl.bindings import spelled_identity
+from proconsul.domain.acl.claims import JwtConfig, MappedClaims, check_claims
+from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
@@ -330,3 +331,25 @@ async def test_a_token_that_names_a_key_is_verified_only_with_that_one() -> None
         issuer.key_id = "another"
         with pytest.raises(PermissionDeniedError, match="no known key"):
             await remote.verify(issuer.sign(), time.time())
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "identity"),
+    [("service", "Web", ("service", "Web")), ("service", "web", None), ("role", "Web", None)],
+)
+def test_only_a_service_or_a_node_with_capitals_gets_a_second_identity(
+    kind: str, name: str, identity: tuple[str, str] | None
+) -> None:
+    assert (
+        spelled_identity(ACLBindingRule(bind_type=kind, bind_name="${name}"), {"name": name})
+        == identity
+    )
+
+
+def test_a_token_without_an_audience_is_valid_if_none_is_bound() -> None:
+    check_claims(JwtConfig(), {"iat": NOW, "exp": NOW + 60}, NOW)
+
+
+def test_mapped_claims_become_variables() -> None:
+    identity = run_blocking(validator(ISSUER.config()).verify(signed(), NOW))
+    assert identity.variables == {"value.name": "web", "value.team": ""}

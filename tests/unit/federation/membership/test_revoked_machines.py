@@ -231,3 +231,11 @@ async def test_a_key_selects_one_of_the_machines_that_share_a_name() -> None:
     leader = await leader_with(WEB, namesake)
     await Revoker(leader).revoke("web", key="other")
     assert leader.membership.refresh().members() == [WEB]
+
+
+def test_revoking_a_client_spares_the_signers() -> None:
+    client = machine("till", role="client")
+    assert {row.kind for row in revocations_of(record(client), client, 1, "stolen")} == {
+        Revoked.KEY,
+        Revoked.MACHINE,
+    }

@@ -40,7 +40,7 @@ from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
 from proconsul.interfaces.http.connect import _anchor_bundle
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
-from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.anchors import AnchorSources, anchors_of, copy_for_branch
 from proconsul.mesh.ca.early_pruning import all_sign_under, has_revoked_server
 from proconsul.mesh.ca.provider import read_root
 from proconsul.mesh.ca.requesters import requester_of
@@ -333,3 +333,26 @@ def test_a_removed_datacenter_is_expelled_only_if_it_was_a_full_member(
     roles: Roles, is_expelled: bool
 ) -> None:
     assert bool(expelled_holders(roles.with_removal("dc2", removed=True))) == is_expelled
+
+
+@pytest.mark.parametrize(
+    ("name", "cuts", "count"), [("dc2", True, 1), ("dc2", False, 0), ("dc1", True, 0)]
+)
+def test_only_the_cutoff_of_another_datacenter_closes_connections(
+    name: str, cuts: bool, count: int
+) -> None:
+    assert anchors(Roles().with_cutoff(name, cuts=cuts)).cutoffs.datacenters == count
+
+
+def test_a_branchs_roots_do_not_vouch_for_a_datacenter_that_was_cut_off() -> None:
+    roles = Roles().with_branch("shop").with_cutoff("dc2")
+    assert anchors(roles).branches["shop"].excluded_holders == (roles.holder("dc2"),)
+
+
+@pytest.mark.parametrize(("known", "copied"), [((), ["depot", "shop"]), (("shop",), ["shop"])])
+def test_a_branch_gets_the_anchors_of_the_branches_that_it_knows(
+    known: tuple[str, ...], copied: list[str]
+) -> None:
+    own = AnchorSet((TrustAnchor(ROOT.pem),))
+    found = replace(anchors(), branches={"depot": own, "shop": own})
+    assert list(copy_for_branch(known, found).branches) == copied

@@ -372,3 +372,12 @@ def test_a_secondary_logs_the_intentions_that_it_deletes(caplog: pytest.LogCaptu
         commit(IntentionReplica(server), Remote([stored], []))
     assert "old => db (allow)" in caplog.text
     assert "new => db" not in caplog.text
+
+
+def test_an_intention_of_another_namespace_does_not_match() -> None:
+    server = Server()
+    create(server, row("old"))
+    match = IntentionQueryMatch("destination", [IntentionMatchEntry("other", "db")])
+    assert server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches == [
+        None
+    ]

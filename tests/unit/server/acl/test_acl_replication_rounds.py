@@ -241,3 +241,10 @@ def test_a_role_with_the_same_hash_differs_by_its_identities() -> None:
     version = ReplicatedRoles(Secondary().server).version
     role = t.ACLRole(_id(1), "role")
     assert version(role) != version(replace(role, service_identities=[t.ACLServiceIdentity("web")]))
+
+
+def test_a_role_with_the_same_hash_differs_by_its_links_but_not_by_empty_lists() -> None:
+    version = ReplicatedRoles(Secondary().server).version
+    role = t.ACLRole(_id(1), "role")
+    assert version(role) == version(replace(role, policies=[], service_identities=[]))
+    assert version(role) != version(replace(role, policies=[t.ACLLink(_id(2))]))

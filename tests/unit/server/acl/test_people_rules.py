@@ -8,8 +8,10 @@ from uuid import uuid4
 
 import pytest
 
+from proconsul.domain.acl import oidc
 from proconsul.domain.acl.authorizer import NOBODY, Permission, authorizer
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.ready_roles import dialling_role
 from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLAuthMethod, ACLToken
@@ -165,3 +167,24 @@ async def test_nobody_is_a_person_without_a_secret_or_without_acls(
     resolver = mock.Mock(enabled=has_acls, **{"peek.return_value": (True, None)})
     unused: Any = None
     assert await people.PersonalLeaves(unused, resolver, unused).token_of(secret, NOBODY) is None
+
+
+@pytest.mark.parametrize(
+    ("description", "is_local", "person"),
+    [
+        ("person ada", False, "ada"),
+        ("person ada", True, ""),
+        ("person in charge", False, ""),
+        ("ada", False, ""),
+    ],
+)
+def test_only_a_global_token_with_a_valid_name_is_a_persons(
+    description: str, is_local: bool, person: str
+) -> None:
+    assert person_of(ACLToken(description=description, local=is_local)) == person
+
+
+@pytest.mark.parametrize(("given_ns", "stored_ns"), [(0, oidc.TOKEN_TTL_NS), (10**11, 10**11)])
+def test_the_tokens_of_people_always_expire(given_ns: int, stored_ns: int) -> None:
+    method = ACLAuthMethod("m", "oidc", max_token_ttl_ns=given_ns)
+    assert oidc.with_defaults(method).max_token_ttl_ns == stored_ns
