@@ -73,3 +73,33 @@ def test_an_old_key_of_a_branch_stays_confined_when_its_name_becomes_a_full_memb
     new = replace(WEB, key_id="new", enrolment_id="new", incarnation=roles.incarnation("dc2"))
     admission = PeerAdmission(m.Membership.of(UNLISTED_KEYS, roles, WEB, new), identity("s1"))
     assert [admission.branch_of(replace(PEER, key_id=key)) for key in ("key", "new")] == ["dc2", ""]
+
+
+def test_only_the_servers_of_a_branch_are_admitted_elsewhere() -> None:
+    server = replace(WEB, node="s2", key_id="server", enrolment_id="server", roles=("server",))
+    peer = PeerInfo(
+        ("10.0.0.1", 1),
+        ("server.dc2.consul",),
+        uris=("proconsul://agent/dc2/server/s2",),
+        key_id="server",
+    )
+    rows = UNLISTED_KEYS, Roles().with_branch("dc2"), server
+    assert not refusal(peer, *rows)
+    assert "is not one of its servers: node='web'" in str(refusal(PEER, *rows))
+    assert "is not one of its servers" not in str(refusal(replace(PEER, key_id="unknown"), *rows))
+
+
+@pytest.mark.parametrize(
+    ("confined", "at", "peer", "branch"),
+    [
+        ("dc2", "dc1", PEER, "dc2"),
+        ("dc2", "dc2", PEER, ""),
+        ("dc3", "dc1", replace(PEER, key_id="unknown"), ""),
+        ("dc2", "dc1", replace(PEER, uris=()), ""),
+    ],
+)
+def test_a_peer_is_confined_only_if_it_belongs_to_another_branch(
+    confined: str, at: str, peer: PeerInfo, branch: str
+) -> None:
+    record = m.Membership.of(UNLISTED_KEYS, WEB, Roles().with_branch(confined))
+    assert PeerAdmission(record, identity("s1", datacenter=at)).branch_of(peer) == branch

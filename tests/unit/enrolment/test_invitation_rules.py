@@ -12,13 +12,14 @@ from msgspec.structs import replace
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
-from proconsul.domain.errors import DomainError, EnrolmentRefusedError
+from proconsul.domain.enrolment.machines import Site
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError, TrustRequiredError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.enrolment import branch_grants, invitation_rules
-from proconsul.enrolment.admission import admitting_roles
+from proconsul.enrolment.admission import adds_branch, admitting_roles, check_trust
 from proconsul.enrolment.issuer import to_inviter
 from tests.support import trust_values
 from tests.support.trust_values import (
@@ -142,3 +143,55 @@ def test_only_a_branch_redeems_its_own_invitations(
     config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
     context: Any = SimpleNamespace(is_branch=is_branch, datacenter="dc2", config=config)
     assert to_inviter(context, RedeemRequest(datacenter=inviter)).datacenter == routed_to
+
+
+WITH_SHOP = Roles().with_branch("shop")
+
+
+@pytest.mark.parametrize(
+    ("roles", "fields", "has_started", "must_choose"),
+    [
+        (Roles(), {}, False, False),
+        (Roles(), {"outbound_only": True}, False, True),
+        (WITH_SHOP, {}, False, True),
+        (WITH_SHOP, {}, True, False),
+        (WITH_SHOP.with_removal("new", removed=True), {}, True, True),
+        (WITH_SHOP, {"branch": True}, False, False),
+        (WITH_SHOP, {"full": True}, False, False),
+        (WITH_SHOP, {"target": "shop"}, False, False),
+        (WITH_SHOP, {"target": "dc3"}, False, False),
+    ],
+)
+def test_a_new_site_that_may_be_meant_as_a_branch_needs_a_flag(
+    roles: Roles, fields: dict[str, Any], has_started: bool, must_choose: bool
+) -> None:
+    request = InviteRequest(**{"target": "new", **fields})
+    record = trust_values.record(roles, trust_values.machine("s3", "dc3"))
+    with pytest.raises(TrustRequiredError) if must_choose else nullcontext():
+        check_trust(record, request, Site(request.target, (), (), (), (), has_started))
+
+
+def test_a_removed_branch_returns_as_one_unless_it_is_invited_as_a_full_member() -> None:
+    removed = WITH_SHOP.with_removal("shop", removed=True)
+    assert adds_branch(removed, InviteRequest(target="shop"))
+    assert not adds_branch(removed, InviteRequest(target="shop", full=True))
+    assert not adds_branch(WITH_SHOP, InviteRequest(target="shop", branch=True))
+
+
+def test_the_primary_cannot_be_invited_as_a_branch() -> None:
+    with pytest.raises(DomainError, match="is a full member"):
+        admitting_roles(trust_values.record(), InviteRequest(target="dc1", branch=True), "dc1", 1)
+
+
+@pytest.mark.parametrize("flag", ["branch", "outbound_only"])
+@pytest.mark.parametrize(("relays", "expected"), [((), ("dc1",)), (("dc2",), ("dc2",))])
+def test_a_new_spoke_keeps_the_relays_or_gets_the_primary(
+    flag: str, relays: tuple[str, ...], expected: tuple[str, ...]
+) -> None:
+    record = trust_values.record(Roles(relaying=Topology(1, relays)))
+    assert (
+        admitting_roles(
+            record, InviteRequest(target="new", **{flag: True}), "dc1", 1
+        ).topology.relays
+        == expected
+    )

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.enrolment import token_claims
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.federation.cluster_tokens import DESCRIPTION_PREFIX
@@ -189,3 +190,12 @@ def test_a_machine_adopts_an_unlisted_token_only_if_it_was_issued_to_it(is_own: 
         ledger, WEB, HeldToken("dns", SECRET, is_own=is_own), stored, is_usable=True
     )
     assert bool(row and row.enrolment_id) == is_own
+
+
+@pytest.mark.parametrize(("issued_at", "is_obsolete"), [(0, False), (1, True), (3, False)])
+def test_a_branchs_token_ends_if_its_name_was_withdrawn_since_even_if_it_is_granted_again(
+    issued_at: int, is_obsolete: bool
+) -> None:
+    ledger = TokenLedger(Membership.of(WEB, Grant(WEB.enrolment_id, "db", 3)))
+    row = replace(token_row(WEB, "service:db", SECRET, "accessor"), grant_changes=issued_at)
+    assert tokens.is_obsolete(ledger, row) == is_obsolete

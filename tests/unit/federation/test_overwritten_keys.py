@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.federation.sync import TreeChanges
-from proconsul.domain.kv.sharing import SharedPrefix
+from proconsul.domain.kv.sharing import Provenance, SharedPrefix
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys import originals
-from proconsul.federation.shared_keys.obstacles import KeyObstacles, may_overwrite
+from proconsul.federation.shared_keys.obstacles import KeyObstacles, _free_parts, may_overwrite
 
 
 @pytest.mark.parametrize(
@@ -39,3 +39,33 @@ def test_neither_a_suspended_prefix_nor_a_former_primary_is_overwritten(
     share = originals._Share(entry, SharedPrefix("app/", former_primaries=["former"]), 0.0)
     share.problem = originals._too_large(entry) if is_suspended else None
     assert originals._offered(share, site).header.overwrites == overwrites
+
+
+@pytest.mark.parametrize(
+    ("site", "is_branch", "is_included"),
+    [
+        ("listed", False, True),
+        ("former", False, True),
+        ("former", True, False),
+        ("other", False, False),
+    ],
+)
+def test_a_former_primary_gets_the_keys_without_being_listed_unless_it_is_a_branch(
+    site: str, is_branch: bool, is_included: bool
+) -> None:
+    entry = SharedKeysConfigEntry(prefix="app/", datacenters=["listed"])
+    share = originals._Share(entry, SharedPrefix("app/", former_primaries=["former"]), 0.0)
+    assert share.includes(site, is_branch=is_branch) == is_included
+    assert not originals._offered(share, site).header.overwrites
+
+
+@pytest.mark.parametrize(("keys", "parts"), [(set(), ["app/"]), ({"app/b/key"}, ["app/a/"])])
+def test_only_the_outermost_parts_without_local_keys_are_free(
+    keys: set[str], parts: list[str]
+) -> None:
+    assert (
+        _free_parts(
+            "app/", keys, [Provenance(name, local_index=1) for name in ("app/a/", "app/b/")]
+        )
+        == parts
+    )

@@ -17,6 +17,7 @@ from proconsul.domain.federation.branch_views import view_for, without_reason
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import (
     PRUNED,
+    RETIRED,
     UNLISTED_KEYS,
     Datacenter,
     Endorsement,
@@ -434,3 +435,32 @@ def test_a_branch_reports_the_generations_of_its_servers_only() -> None:
         list(reported_by(_after(CENTRE, NEW), "dc3", Membership.of(*rows), is_primary=True))
         == rows[:1]
     )
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        Datacenter("dc3"),
+        BranchRoots("dc3"),
+        Generation("dc3", OWN.node, OWN.key_id, Lineage("cluster", 1)),
+        Grant(OWN.enrolment_id, "web", 1),
+    ],
+)
+def test_a_branchs_report_counts_only_once(row: Row) -> None:
+    def accepted(known: Membership) -> list[Row]:
+        return list(reported_by(known, "dc3", Membership.of(row), is_primary=True))
+
+    assert accepted(CENTRE)
+    assert not accepted(CENTRE.merged(Membership.of(*accepted(CENTRE))))
+
+
+@pytest.mark.parametrize("is_primary", [False, True])
+def test_only_the_primary_accepts_the_signer_of_a_branch(is_primary: bool) -> None:
+    sent = Membership.of(TRUST.with_signers(SIGNER))
+    assert bool(list(reported_by(CENTRE, "dc3", sent, is_primary=is_primary))) == is_primary
+
+
+def test_the_primary_endorses_neither_the_revocations_of_tokens_nor_those_of_branches() -> None:
+    retired = replace(revocation(VICTIM), reason=RETIRED)
+    others = Revocation(Revoked.TOKEN, TOKEN.id), revocation(OWN).scoped("dc3@0:")
+    assert list(endorsed_rows(Membership.of(retired, *others)).revocations.values()) == [retired]

@@ -20,6 +20,7 @@ from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.exclusions import (
     marker_of,
+    revoked_machines,
     service_revocations,
     services_by_enrolment,
 )
@@ -302,3 +303,21 @@ def test_the_service_names_that_a_branch_reports_count_only_for_itself() -> None
         Revocation(Revoked.MACHINE, "e3/db").scoped("shop@0:"),
     )
     assert services_by_enrolment(Membership.of(*rows)) == {"e1": ["web"]}
+
+
+def test_a_server_that_is_still_listed_gets_no_permanent_revocation() -> None:
+    record = Membership.of(*BASE, SERVER)
+    assert not server_revocations(record, record, "dc1").revocations
+
+
+def test_a_machine_is_revoked_only_together_with_its_key() -> None:
+    rows = _revoked(CLIENT)
+    assert [revoked_machines(Membership.of(*some)) for some in (rows, rows[:2], rows[::2])] == [
+        [CLIENT],
+        [],
+        [],
+    ]
+
+
+def test_a_spent_invitation_names_no_service() -> None:
+    assert not services_by_enrolment(Membership.of(Revocation(Revoked.INVITATION, "invitation/e1")))

@@ -24,6 +24,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.enrolment.agent_ca.readmission import ReadmissionClient, check_readmission
 from proconsul.federation.membership import machines, withdrawal
+from proconsul.federation.membership.enforcement import _is_out_of_wan
 from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
@@ -239,3 +240,31 @@ def test_revoking_a_client_spares_the_signers() -> None:
         Revoked.KEY,
         Revoked.MACHINE,
     }
+
+
+@pytest.mark.parametrize(
+    ("name", "is_out"),
+    [
+        ("s1.dc1", False),
+        ("s2.dc2", False),
+        ("s3.dc3", True),
+        ("s4.shop", True),
+        ("stolen.dc2", True),
+    ],
+)
+async def test_removed_confined_and_revoked_servers_are_kept_out_of_the_wan(
+    name: str, is_out: bool
+) -> None:
+    servers = [machine(*each.split(".")) for each in ("s1.dc1", "s2.dc2", "s4.shop", "stolen.dc2")]
+    leader = await leader_with(REMOVED.with_branch("shop"), *servers, revocation(servers[-1]))
+    assert _is_out_of_wan(leader, name) == is_out
+
+
+async def test_the_last_server_is_revoked_only_with_force_and_may_be_revoked_again() -> None:
+    server = machine("s1", "dc1")
+    leader = await leader_with(server)
+    await Revoker(leader).revoke("s1")
+    assert leader.membership.refresh().is_active(server)
+    for _ in range(2):
+        assert not (await Revoker(leader).revoke("s1", force=True)).refusal
+        assert not leader.membership.refresh().is_active(server)

@@ -16,18 +16,25 @@ from proconsul.domain.acl.ready_roles import dialling_role
 from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLAuthMethod, ACLToken
 from proconsul.domain.base import raw_time
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
-from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
+from proconsul.domain.federation.removed_people import (
+    PEOPLE_MAX,
+    PersonRemoval,
+    removals_of,
+    removed_name,
+)
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
-from proconsul.domain.mesh.ca.people import CertifiedPerson
+from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedPerson
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.mesh.ca import people
-from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.anchors import AnchorSources, AnchorView, anchors_of
 from proconsul.mesh.ca.requesters import NAME_CHARS_MAX, NAMES_MAX, with_certified_name
+from tests.support.listed_machines import leader_with
 from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.unit.server.acl.test_method_permissions import NEEDS
 
@@ -188,3 +195,29 @@ def test_only_a_global_token_with_a_valid_name_is_a_persons(
 def test_the_tokens_of_people_always_expire(given_ns: int, stored_ns: int) -> None:
     method = ACLAuthMethod("m", "oidc", max_token_ttl_ns=given_ns)
     assert oidc.with_defaults(method).max_token_ttl_ns == stored_ns
+
+
+async def test_a_person_gets_leaves_only_with_a_token_from_after_her_removal_and_no_longer_than_that() -> (
+    None
+):
+    leader = await leader_with(PersonRemoval("ada", 100).row())
+    leaves = people.PersonalLeaves(leader, mock.Mock(), AnchorView(leader))
+    ends_ns = leader.unix_ns() + 10**9
+
+    def token(created_ns: int) -> ACLToken:
+        times = {"raw_create_time": raw_time(created_ns), "raw_expiration_time": raw_time(ends_ns)}
+        return ACLToken(description="person ada", **times)
+
+    with pytest.raises(PermissionDeniedError, match="ada was removed"):
+        await leaves.record(token(100), "web")
+    for identity in ("web", "db"):
+        assert (await leaves.record(token(101), identity)).ends_ns == ends_ns
+    assert leader.store.metadata.get(CERTIFIED_PEOPLE, "ada").value.identities == ("db", "web")
+
+
+def test_a_branchs_cutoff_is_no_removal() -> None:
+    removal = PersonRemoval("ada", 100)
+    assert [removed_name(row) for row in (removal.row(), removal.cutoff_of_branch("shop", 0))] == [
+        "ada",
+        "",
+    ]

@@ -16,7 +16,7 @@ from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
 from proconsul.rpc import methods
 from proconsul.server.acl.replicated import ReplicatedTokens
-from proconsul.server.replication.fingerprint import FINGERPRINT
+from proconsul.server.replication.fingerprint import FINGERPRINT, Fingerprint
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
 from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
@@ -267,3 +267,19 @@ async def test_a_changed_token_ends_the_blocking_queries_of_the_old_one(token: s
         pair.token = token
         await asyncio.sleep(5)
         assert "ACL not found" in pair.secondary.problems()["acl-policies"]
+
+
+@pytest.mark.parametrize(
+    "known", [Fingerprint("id", ("root",)), Fingerprint(acls_created_ns=1)], ids=["CA", "ACLs"]
+)
+def test_a_fingerprint_keeps_what_any_view_of_the_cluster_has_shown(known: Fingerprint) -> None:
+    assert known.is_strong
+    assert known.updated(Fingerprint()) == Fingerprint().updated(known) == known
+
+
+def test_the_mesh_identifies_a_cluster_if_one_view_lacks_the_acls() -> None:
+    with_acls = Fingerprint("id", ("root",), 1)
+    without = Fingerprint("id", ("root",))
+    assert not with_acls.mismatch(without)
+    assert with_acls.is_same_federation(without)
+    assert without.is_same_federation(with_acls)
