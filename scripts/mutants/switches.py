@@ -102,7 +102,8 @@ class Switchboard(MetaPathFinder):
             self._reached[number] = 1
         return getattr(operator, name)(left, right)
 
-    def comparison(self, numbers: tuple[int, ...], value: object) -> object:
+    def evaluated(self, numbers: tuple[int, ...], value: object) -> object:
+        """These mutants matter whatever the value is."""
         for number in numbers:
             self._reached[number] = 1
         return value
@@ -166,15 +167,18 @@ def _probed(node: ast.BoolOp | ast.Compare, numbers: tuple[int, ...]) -> ast.exp
     """Returns an expression with the same value, which also records the mutants that could change it."""
     if isinstance(node, ast.BoolOp):
         neutral = isinstance(node.op, ast.And)
-        pairs = zip(numbers, node.values, strict=True)
-        probes = [
-            _probe("operand", number, value, neutral, number == numbers[-1])
-            for number, value in pairs
-        ]
+        probes = []
+        for number, value in zip(numbers, node.values, strict=True):
+            if any(isinstance(part, ast.NamedExpr) for part in ast.walk(value)):
+                probes.append(
+                    _probe("evaluated", (number,), value)
+                )  # Dropping it leaves a name unbound.
+            else:
+                probes.append(_probe("operand", number, value, neutral, number == numbers[-1]))
         return ast.BoolOp(node.op, probes)
     if len(node.ops) == 1 and (name := _ORDERINGS.get(type(node.ops[0]))):
         return _probe("ordering", numbers[0], name, node.left, node.comparators[0])
-    return _probe("comparison", numbers, node)
+    return _probe("evaluated", numbers, node)
 
 
 def _probe(method: str, *arguments: object) -> ast.expr:

@@ -199,3 +199,9 @@ def test_a_branchs_token_ends_if_its_name_was_withdrawn_since_even_if_it_is_gran
     ledger = TokenLedger(Membership.of(WEB, Grant(WEB.enrolment_id, "db", 3)))
     row = replace(token_row(WEB, "service:db", SECRET, "accessor"), grant_changes=issued_at)
     assert tokens.is_obsolete(ledger, row) == is_obsolete
+
+
+async def test_initial_tokens_do_not_count_as_created_before_any_are_configured() -> None:
+    leader = await leader_with()
+    await tokens.create_initial_tokens(leader)
+    assert not leader.store.metadata.get(tokens.INITIAL_TOKENS_CREATED).value

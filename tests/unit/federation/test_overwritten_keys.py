@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from proconsul.domain.federation.sync import TreeChanges
 from proconsul.domain.kv.sharing import Provenance, SharedPrefix
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
-from proconsul.federation.shared_keys import originals
+from proconsul.federation.shared_keys import copies, originals
 from proconsul.federation.shared_keys.obstacles import KeyObstacles, _free_parts, may_overwrite
 
 
@@ -69,3 +71,11 @@ def test_only_the_outermost_parts_without_local_keys_are_free(
         )
         == parts
     )
+
+
+@pytest.mark.parametrize("stored", [{}, {"app/": SharedPrefix("app/")}])
+def test_a_site_replicates_as_long_as_it_has_a_copy_even_without_an_entry(
+    stored: dict[str, SharedPrefix],
+) -> None:
+    context = mock.MagicMock(**{"store.tables.shared_prefixes": stored})
+    assert copies.Copies(context, mock.Mock())._is_needed() == bool(stored)

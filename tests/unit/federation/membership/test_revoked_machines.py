@@ -22,7 +22,11 @@ from proconsul.domain.federation.membership_rows import Datacenter, Revocation, 
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.agent_ca.listing import revocations_of
-from proconsul.enrolment.agent_ca.readmission import ReadmissionClient, check_readmission
+from proconsul.enrolment.agent_ca.readmission import (
+    ReadmissionClient,
+    _is_self_reported,
+    check_readmission,
+)
 from proconsul.federation.membership import machines, withdrawal
 from proconsul.federation.membership.enforcement import _is_out_of_wan
 from proconsul.federation.membership.spread import RecordSpreader
@@ -268,3 +272,13 @@ async def test_the_last_server_is_revoked_only_with_force_and_may_be_revoked_aga
     for _ in range(2):
         assert not (await Revoker(leader).revoke("s1", force=True)).refusal
         assert not leader.membership.refresh().is_active(server)
+
+
+async def test_the_last_gateway_is_kept_even_before_it_has_been_published() -> None:
+    leader = await leader_with(machine("g1", "dc1", "gateway"))
+    assert "no other working gateway" in (await Revoker(leader).revoke("g1")).refusal
+
+
+@pytest.mark.parametrize("roles", [Roles(), Roles().with_branch("dc3")])
+def test_only_a_branchs_machine_may_be_unknown_to_the_server_that_readmits_us(roles: Roles) -> None:
+    assert _is_self_reported(record(roles), machine("planted")) == roles.is_branch("dc3")

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.mesh.ca import endpoints as ca_endpoints
 from proconsul.mesh.ca.endpoints import AutoEncryptEndpoints, ConnectCa
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -204,3 +208,29 @@ async def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
     assert "must be an agent ID" in await _outcome(
         AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
     )
+
+
+@pytest.mark.parametrize(
+    ("allow_tls", "agent", "is_signed"),
+    [(True, "db", True), (False, "web", True), (False, "db", False)],
+)
+async def test_a_token_from_auto_config_gets_only_the_certificate_of_its_node(
+    allow_tls: bool, agent: str, is_signed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ca_endpoints, "introduced_node", lambda _token: "web")
+    context = mock.Mock(datacenter="dc1", **{"config.auto_encrypt.allow_tls": allow_tls})
+    context.call = mock.AsyncMock(
+        return_value=ca.IssuedCert(agent=agent, agent_uri="spiffe://agent")
+    )
+    with nullcontext() if is_signed else pytest.raises(PermissionDeniedError):
+        await AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
+
+
+@pytest.mark.parametrize("allow_tls", [False, True])
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_agents_are_trusted_by_the_mesh_roots_only_with_auto_encrypt(
+    allow_tls: bool, has_tls: bool
+) -> None:
+    tls = mock.Mock() if has_tls else None
+    subsystem = ca_endpoints.certificate_authority(server(allow_tls=allow_tls), tls, mock.Mock())
+    assert ("auto-encrypt" in subsystem.loops) == (allow_tls and has_tls)

@@ -24,7 +24,7 @@ from proconsul.domain.mesh.requests import (
     IntentionQueryRequest,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
-from proconsul.mesh.config_entries.destinations import exclusively
+from proconsul.mesh.config_entries.destinations import exclusively, has_rows
 from proconsul.mesh.config_entries.transition import content
 from proconsul.mesh.intentions.replication import IntentionReplica, Remote
 from proconsul.rpc import methods
@@ -381,3 +381,10 @@ def test_an_intention_of_another_namespace_does_not_match() -> None:
     assert server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches == [
         None
     ]
+
+
+def test_an_entry_replaces_only_the_rows_of_its_own_destination() -> None:
+    server: Any = Server()
+    create(server, row("old"))
+    entries = ONLY_NEW, ONLY_NEW | {"Name": "api"}, {"Kind": "service-defaults", "Name": "db"}
+    assert [has_rows(server, from_map(each)) for each in entries] == [True, False, False]

@@ -17,7 +17,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.forward import Forwarder
-from proconsul.rpc.from_branch.gate import BranchLimits
+from proconsul.rpc.from_branch.gate import BRANCH_SEPARATOR, BranchLimits
 from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, BranchQuotas, Quota
 from proconsul.rpc.from_branch.rules import confined_request
 from proconsul.rpc.table import REQUEST_BYTES_MAX, BranchAccess, Call, Method
@@ -166,3 +166,13 @@ async def test_a_flood_fills_neither_the_raft_log_nor_the_audit_log() -> None:
             await forwarder.dispatch(method.name, encode(request), peer("server.shop7"))
     assert [event.outcome.is_denial for event in events] == [True] * 500 + [False] * 300
     assert {event.object["from_branch"] for event in events} == {"shop7"}
+
+
+@pytest.mark.parametrize(("branch", "marked"), [("shop7", "shop8"), ("", "")])
+def test_even_with_our_servers_name_a_branch_speaks_for_no_other_and_a_mark_needs_a_name(
+    branch: str, marked: str
+) -> None:
+    sender = peer("server.dc1")
+    limits = BranchLimits(Metrics(), sender.dns_names[0], lambda _: branch)
+    with pytest.raises(PermissionDeniedError, match="speak for a branch"):
+        limits.sender(f"KVS.Get{BRANCH_SEPARATOR}{marked}", sender)

@@ -248,3 +248,9 @@ def test_a_role_with_the_same_hash_differs_by_its_links_but_not_by_empty_lists()
     role = t.ACLRole(_id(1), "role")
     assert version(role) == version(replace(role, policies=[], service_identities=[]))
     assert version(role) != version(replace(role, policies=[t.ACLLink(_id(2))]))
+
+
+async def test_a_token_that_is_deleted_before_it_is_read_is_left_out() -> None:
+    secondary: Any = Secondary()
+    secondary.tokens = None
+    assert not await ReplicatedTokens(secondary.server).whole([_id(1)], (), "replication")
