@@ -30,7 +30,7 @@ _PAIRS = (
     (ast.Lt, ast.LtE),
     (ast.Gt, ast.GtE),
     (ast.Eq, ast.NotEq),
-    (ast.In, ast.NotIn),
+    (ast.In, ast.NotIn),  # codespell:ignore notin
     (ast.Is, ast.IsNot),
 )
 _SHIFTED = {old: new for pair in _PAIRS for old, new in (pair, pair[::-1])}
