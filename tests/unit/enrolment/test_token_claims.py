@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 
 import pytest
@@ -205,3 +206,14 @@ async def test_initial_tokens_do_not_count_as_created_before_any_are_configured(
     leader = await leader_with()
     await tokens.create_initial_tokens(leader)
     assert not leader.store.metadata.get(tokens.INITIAL_TOKENS_CREATED).value
+
+
+@pytest.mark.parametrize(("named", "routed_to"), [("", "dc1"), ("dc3", "dc3")])
+async def test_a_servers_watch_goes_to_the_primary_unless_it_names_a_datacenter(
+    named: str, routed_to: str
+) -> None:
+    watch = token_claims.TokenWatch(datacenter=named, held=(HeldToken("replication", SECRET),))
+    assert (
+        claims.TokenClaims(await leader_with(), asyncio.Lock()).to_tokens(watch).datacenter
+        == routed_to
+    )

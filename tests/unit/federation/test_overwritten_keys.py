@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from proconsul.domain.federation.sync import TreeChanges
+from proconsul.domain.federation.sync import KnownRows, TreeChanges
 from proconsul.domain.kv.sharing import Provenance, SharedPrefix
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys import copies, originals
@@ -79,3 +79,24 @@ def test_a_site_replicates_as_long_as_it_has_a_copy_even_without_an_entry(
 ) -> None:
     context = mock.MagicMock(**{"store.tables.shared_prefixes": stored})
     assert copies.Copies(context, mock.Mock())._is_needed() == bool(stored)
+
+
+@pytest.mark.parametrize(
+    ("known", "is_branch", "is_kept"),
+    [
+        ({"app/": KnownRows(was_original=True)}, False, True),
+        ({"app/": KnownRows(was_original=True)}, True, False),
+        ({"app/": KnownRows()}, False, False),
+        ({}, False, False),
+    ],
+)
+def test_only_a_full_member_that_had_the_originals_keeps_a_suspended_prefix(
+    known: dict[str, KnownRows], is_branch: bool, is_kept: bool
+) -> None:
+    entry = SharedKeysConfigEntry(prefix="app/", datacenters=["listed"])
+    share = originals._Share(entry, SharedPrefix("app/"), 0.0, problem=originals._too_large(entry))
+    primary = mock.Mock(_shares={"app/": share})
+    assert (
+        bool(list(originals.Originals._shares_of(primary, "dc2", known, is_branch=is_branch)))
+        == is_kept
+    )
