@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
-from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.enrolment.grants import GrantRequest
+from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
+from proconsul.domain.enrolment.machines import Site
+from proconsul.domain.errors import DomainError, EnrolmentRefusedError, TrustRequiredError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
-from proconsul.enrolment import invitation_rules
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.topology import Topology
+from proconsul.enrolment import branch_grants, invitation_rules
+from proconsul.enrolment.admission import adds_branch, admitting_roles, check_trust
+from proconsul.enrolment.issuer import to_inviter
+from tests.support import trust_values
 from tests.support.trust_values import (
     NOW_NS,
     PROMOTED,
@@ -90,3 +99,99 @@ def test_each_role_must_be_permitted_or_held() -> None:
     invitation_rules.check_roles(INVITATION, ["client", "gateway"], held=["gateway"])
     with pytest.raises(EnrolmentRefusedError, match="not for a server"):
         invitation_rules.check_roles(INVITATION, ["gateway", "server"], held=["gateway"])
+
+
+def test_a_datacenter_with_machines_cannot_be_invited_as_a_branch() -> None:
+    record = trust_values.record(trust_values.machine("s3", "dc3"))
+    assert admitting_roles(record, InviteRequest(target="dc4", branch=True), "dc1", 1).is_branch(
+        "dc4"
+    )
+    with pytest.raises(DomainError, match="has seen the federation's secrets"):
+        admitting_roles(record, InviteRequest(target="dc3", branch=True), "dc1", 1)
+
+
+@pytest.mark.parametrize("relays", [(), ("dc1", "dc3")])
+def test_a_spoke_needs_other_datacenters_as_relays(relays: tuple[str, ...]) -> None:
+    record = trust_values.record(Roles(relaying=Topology(1, relays)))
+    with pytest.raises(DomainError, match="can be a spoke only"):
+        admitting_roles(record, InviteRequest(target="dc3", spoke=True), "dc1", 1)
+
+
+def test_an_outbound_only_spoke_gets_the_primary_as_its_relay() -> None:
+    request = InviteRequest(target="dc3", spoke=True, outbound_only=True)
+    assert admitting_roles(trust_values.record(), request, "dc1", 1).topology.relays == ("dc1",)
+
+
+def test_a_branchs_name_can_be_withdrawn_even_beyond_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    roles = Roles().with_branch("shop").with_branch_name("shop", "till", granted=True)
+    monkeypatch.setattr(branch_grants, "NAMES_BYTES_MAX", 1)
+    with pytest.raises(DomainError, match="too many names"):
+        branch_grants.changed_roles(roles, GrantRequest(target="shop", services=("web",)), "dc1")
+    withdrawal = GrantRequest(target="shop", services=("till",), withdraw=True)
+    assert not branch_grants.changed_roles(roles, withdrawal, "dc1").may_serve("shop", "till")
+
+
+@pytest.mark.parametrize(
+    ("is_branch", "inviter", "routed_to"),
+    [(True, "dc2", "dc2"), (True, "dc3", "dc1"), (False, "dc2", "dc1")],
+)
+def test_only_a_branch_redeems_its_own_invitations(
+    is_branch: bool, inviter: str, routed_to: str
+) -> None:
+    config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
+    context: Any = SimpleNamespace(is_branch=is_branch, datacenter="dc2", config=config)
+    assert to_inviter(context, RedeemRequest(datacenter=inviter)).datacenter == routed_to
+
+
+WITH_SHOP = Roles().with_branch("shop")
+
+
+@pytest.mark.parametrize(
+    ("roles", "fields", "has_started", "must_choose"),
+    [
+        (Roles(), {}, False, False),
+        (Roles(), {"outbound_only": True}, False, True),
+        (WITH_SHOP, {}, False, True),
+        (WITH_SHOP, {}, True, False),
+        (WITH_SHOP.with_removal("new", removed=True), {}, True, True),
+        (WITH_SHOP, {"branch": True}, False, False),
+        (WITH_SHOP, {"full": True}, False, False),
+        (WITH_SHOP, {"target": "shop"}, False, False),
+        (WITH_SHOP, {"target": "dc3"}, False, False),
+    ],
+)
+def test_a_new_site_that_may_be_meant_as_a_branch_needs_a_flag(
+    roles: Roles, fields: dict[str, Any], has_started: bool, must_choose: bool
+) -> None:
+    request = InviteRequest(**{"target": "new", **fields})
+    record = trust_values.record(roles, trust_values.machine("s3", "dc3"))
+    with pytest.raises(TrustRequiredError) if must_choose else nullcontext():
+        check_trust(record, request, Site(request.target, (), (), (), (), has_started))
+
+
+def test_a_removed_branch_returns_as_one_unless_it_is_invited_as_a_full_member() -> None:
+    removed = WITH_SHOP.with_removal("shop", removed=True)
+    assert adds_branch(removed, InviteRequest(target="shop"))
+    assert not adds_branch(removed, InviteRequest(target="shop", full=True))
+    assert not adds_branch(WITH_SHOP, InviteRequest(target="shop", branch=True))
+
+
+def test_the_primary_cannot_be_invited_as_a_branch() -> None:
+    with pytest.raises(DomainError, match="is a full member"):
+        admitting_roles(trust_values.record(), InviteRequest(target="dc1", branch=True), "dc1", 1)
+
+
+@pytest.mark.parametrize("flag", ["branch", "outbound_only"])
+@pytest.mark.parametrize(("relays", "expected"), [((), ("dc1",)), (("dc2",), ("dc2",))])
+def test_a_new_spoke_keeps_the_relays_or_gets_the_primary(
+    flag: str, relays: tuple[str, ...], expected: tuple[str, ...]
+) -> None:
+    record = trust_values.record(Roles(relaying=Topology(1, relays)))
+    assert (
+        admitting_roles(
+            record, InviteRequest(target="new", **{flag: True}), "dc1", 1
+        ).topology.relays
+        == expected
+    )

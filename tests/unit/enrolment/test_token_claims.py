@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
-from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.enrolment import token_claims
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.federation.cluster_tokens import DESCRIPTION_PREFIX
 from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.token_ledger import token_hash
+from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import tokens
 from proconsul.enrolment.client import enrol
+from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
+from proconsul.server.acl import machine_tokens
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
+from tests.support.listed_machines import leader_with
 
 cluster = pytest.fixture(started_primary, name="cluster")
 SECRET = "bbbbbbbb-0000-4000-8000-000000000001"
@@ -124,3 +131,89 @@ async def test_a_token_from_an_older_snapshot_does_not_pass_to_a_successor(
     await write_as_an_older_build(cluster)
     with pytest.raises(AclNotFoundError):
         await cluster.first.acl.resolve(SECRET)
+
+
+async def test_a_machine_cannot_claim_a_reserved_secret_or_an_accessor(cluster: Cluster) -> None:
+    certificate, key = await client(cluster)
+    accessor = cluster.first.store.acl.token_by_secret(ROOT).value.accessor_id
+    for secret in (accessor, RESERVED_PREFIX + "ff", SECRET):
+        claim = TokenClaim(held=(HeldToken("dns", secret, is_own=True),))
+        await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, sign_claim(claim, certificate, key))
+        assert cluster.has_token(secret) == (secret == SECRET)
+    with pytest.raises(PermissionDeniedError, match="not listed yet"):
+        await claims.authenticate(await leader_with(), sign_claim(CLAIM, certificate, key))
+
+
+WEB = ListedMachine("dc1", "web", "key", "enrolment", ("client",))
+OF_WEB = "dns token of enrolled node web in dc1"
+
+
+@pytest.mark.parametrize(
+    ("fields", "original", "is_listed"),
+    [
+        ({}, None, False),
+        ({"description": OF_WEB}, None, True),
+        ({}, ACLToken(secret_id="original", description=OF_WEB), True),
+        ({}, ACLToken(secret_id="original"), False),
+        ({"description": DESCRIPTION_PREFIX + "dc1"}, None, True),
+        ({"description": DESCRIPTION_PREFIX + "dc1", "local": True}, None, False),
+        ({"description": DESCRIPTION_PREFIX + "dc9"}, None, False),
+        ({"description": "dc1"}, None, False),
+    ],
+)
+async def test_an_operators_token_is_listed_if_it_stands_for_that_of_a_machine_or_a_cluster(
+    fields: dict[str, object], original: ACLToken | None, is_listed: bool
+) -> None:
+    leader = await leader_with(WEB)
+    await machine_tokens.before_write(
+        leader, replace(ACLToken(secret_id=SECRET), **fields), original
+    )
+    assert bool(leader.membership.ledger.listed(SECRET)) == is_listed
+
+
+@pytest.mark.parametrize("has_managed_ca", [False, True])
+async def test_deleting_a_lost_token_revokes_only_its_own_row(has_managed_ca: bool) -> None:
+    rows = (token_row(WEB, "dns", name, name) for name in ("kept", "lost"))
+    leader = await leader_with(WEB, *rows, agent_ca_enabled=has_managed_ca)
+    await machine_tokens.before_delete(leader, None, "LOST")
+    ledger = leader.membership.ledger
+    assert (bool(ledger.restorable("kept")), bool(ledger.restorable("lost"))) == (
+        True,
+        not has_managed_ca,
+    )
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_machine_adopts_an_unlisted_token_only_if_it_was_issued_to_it(is_own: bool) -> None:
+    ledger = TokenLedger(Membership.of(WEB))
+    stored = ACLToken(secret_id=SECRET, description=OF_WEB)
+    row = claims.claimable_token(
+        ledger, WEB, HeldToken("dns", SECRET, is_own=is_own), stored, is_usable=True
+    )
+    assert bool(row and row.enrolment_id) == is_own
+
+
+@pytest.mark.parametrize(("issued_at", "is_obsolete"), [(0, False), (1, True), (3, False)])
+def test_a_branchs_token_ends_if_its_name_was_withdrawn_since_even_if_it_is_granted_again(
+    issued_at: int, is_obsolete: bool
+) -> None:
+    ledger = TokenLedger(Membership.of(WEB, Grant(WEB.enrolment_id, "db", 3)))
+    row = replace(token_row(WEB, "service:db", SECRET, "accessor"), grant_changes=issued_at)
+    assert tokens.is_obsolete(ledger, row) == is_obsolete
+
+
+async def test_initial_tokens_do_not_count_as_created_before_any_are_configured() -> None:
+    leader = await leader_with()
+    await tokens.create_initial_tokens(leader)
+    assert not leader.store.metadata.get(tokens.INITIAL_TOKENS_CREATED).value
+
+
+@pytest.mark.parametrize(("named", "routed_to"), [("", "dc1"), ("dc3", "dc3")])
+async def test_a_servers_watch_goes_to_the_primary_unless_it_names_a_datacenter(
+    named: str, routed_to: str
+) -> None:
+    watch = token_claims.TokenWatch(datacenter=named, held=(HeldToken("replication", SECRET),))
+    assert (
+        claims.TokenClaims(await leader_with(), asyncio.Lock()).to_tokens(watch).datacenter
+        == routed_to
+    )

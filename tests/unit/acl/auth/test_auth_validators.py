@@ -6,6 +6,7 @@ import asyncio
 import hmac
 import json
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +14,14 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
+from msgspec.structs import replace
 
-from proconsul.acl.auth import keys, kubernetes
+from proconsul.acl.auth import keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator
-from proconsul.domain.acl.claims import MappedClaims
-from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.acl import oidc
+from proconsul.domain.acl.bindings import spelled_identity
+from proconsul.domain.acl.claims import JwtConfig, MappedClaims, check_claims
+from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
@@ -245,3 +249,107 @@ async def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path)
             validator(valid | change, "kubernetes")
     with pytest.raises(PermissionDeniedError, match="JWT"):
         await validator(valid, "kubernetes").verify("a", NOW)
+
+
+SIGN_IN = oidc.OidcConfig(oidc_client_secret="s" * 32, allowed_redirect_uris=["https://a.test/"])
+ORIGIN = oidc.SignInOrigin("m", "nonce", "")
+
+
+@pytest.mark.parametrize(
+    "state", ["soon.salt.mac", "9" * 5000 + ".salt.mac"], ids=["no number", "huge number"]
+)
+def test_a_malformed_state_of_a_sign_in_is_refused(state: str) -> None:
+    with pytest.raises(PermissionDeniedError, match="sign in again"):
+        pending_sign_in.resume(SIGN_IN, ORIGIN, state, NOW)
+
+
+def test_a_sign_in_requests_the_configured_scopes_too() -> None:
+    assert oidc.OidcConfig(oidc_scopes=["groups"]).scope == "openid email groups"
+
+
+def test_a_person_without_an_address_needs_no_verified_one() -> None:
+    config = oidc.OidcConfig(claim_mappings={"login": oidc.PERSON_KEY, "email": "email"})
+    assert oidc.person_named_by(config, {"login": "ada"}) == "ada"
+
+
+def test_a_token_is_valid_from_the_first_second_that_the_leeway_allows() -> None:
+    assert verify(signed(nbf=NOW + 60))
+
+
+async def test_the_errors_and_annotations_of_kubernetes_count(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
+    reviews = "/apis/authentication.k8s.io/v1/tokenreviews"
+    status = {"authenticated": True, "user": {"username": "system:serviceaccount:shop:web"}}
+    async with serving_issuer() as api:
+        remote = validator(
+            {"Host": api.url, "CACert": "x", "ServiceAccountJWT": signed()}, "kubernetes"
+        )
+        metadata = {"annotations": {kubernetes.NAME_ANNOTATION: "till"}}
+        api.documents["/api/v1/namespaces/shop/serviceaccounts/web"] = {"metadata": metadata}
+        api.documents[reviews] = {"status": status}
+        assert (await remote.verify(signed(), NOW)).variables["serviceaccount.name"] == "till"
+        api.documents[reviews] = {"status": status | {"error": "it was revoked"}}
+        with pytest.raises(PermissionDeniedError, match="it was revoked"):
+            await remote.verify(signed(), NOW)
+
+
+def test_the_state_of_a_sign_in_may_not_have_other_characters() -> None:
+    with pytest.raises(PermissionDeniedError, match="sign in again"):
+        pending_sign_in.resume(SIGN_IN, ORIGIN, f"{NOW + 60}.salt.\u00e9", NOW)
+
+
+def test_only_an_address_is_folded_to_lower_case() -> None:
+    config = oidc.OidcConfig(claim_mappings={"login": oidc.PERSON_KEY})
+    with pytest.raises(PermissionDeniedError, match="lower-case"):
+        oidc.person_named_by(config, {"login": "Ada"})
+
+
+@pytest.mark.parametrize(
+    ("length", "is_valid"), [(oidc.SECRET_CHARS_MIN, True), (oidc.SECRET_CHARS_MIN - 1, False)]
+)
+def test_a_client_secret_has_a_least_length(length: int, is_valid: bool) -> None:
+    config = replace(
+        SIGN_IN,
+        oidc_discovery_url="https://a.test",
+        oidc_client_id="id",
+        oidc_client_secret="s" * length,
+    )
+    with nullcontext() if is_valid else pytest.raises(DomainError, match="at least"):
+        config.validate_client()
+
+
+def test_a_ca_certificate_may_accompany_its_url() -> None:
+    JwtConfig(jwks_url="https://a.test", jwks_ca_cert="pem").validate()
+
+
+async def test_a_token_that_names_a_key_is_verified_only_with_that_one() -> None:
+    async with serving_issuer() as issuer:
+        remote = validator(issuer.config(JWKSURL=f"{issuer.url}/keys"))
+        assert await remote.verify(issuer.sign(), time.time())
+        issuer.key_id = "another"
+        with pytest.raises(PermissionDeniedError, match="no known key"):
+            await remote.verify(issuer.sign(), time.time())
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "identity"),
+    [("service", "Web", ("service", "Web")), ("service", "web", None), ("role", "Web", None)],
+)
+def test_only_a_service_or_a_node_with_capitals_gets_a_second_identity(
+    kind: str, name: str, identity: tuple[str, str] | None
+) -> None:
+    assert (
+        spelled_identity(ACLBindingRule(bind_type=kind, bind_name="${name}"), {"name": name})
+        == identity
+    )
+
+
+def test_a_token_without_an_audience_is_valid_if_none_is_bound() -> None:
+    check_claims(JwtConfig(), {"iat": NOW, "exp": NOW + 60}, NOW)
+
+
+def test_mapped_claims_become_variables() -> None:
+    identity = run_blocking(validator(ISSUER.config()).verify(signed(), NOW))
+    assert identity.variables == {"value.name": "web", "value.team": ""}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -16,7 +18,12 @@ from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_views import view_for
-from proconsul.domain.federation.exclusions import marker_of, service_revocations
+from proconsul.domain.federation.exclusions import (
+    marker_of,
+    revoked_machines,
+    service_revocations,
+    services_by_enrolment,
+)
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.membership_rows import (
     UNLISTED_KEYS,
@@ -28,6 +35,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.pruning import (
     exposed_signers,
     prunable,
+    server_revocations,
     tombstones_for,
 )
 from proconsul.domain.federation.roles import Roles
@@ -43,9 +51,11 @@ from proconsul.federation.membership.pruning import (
     PruningRound,
     advance,
 )
-from proconsul.federation.membership.retirement import POLL_S, Absences
+from proconsul.federation.membership.retirement import POLL_S, Absences, retire_forever
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
 from proconsul.util.refusal import Refusal
+from tests.support import trust_values
 from tests.support.listed_machines import leader_with
 
 CLIENT = ListedMachine("dc1", "c1", "k1", "e1", ("client",))
@@ -224,3 +234,90 @@ def test_only_the_early_tombstone_of_our_server_ends_our_signers(
     after = before.merged(Membership.of(_batch("dc1", "k2")))
     after = after.merged(exposed_signers(before, after, "dc1", 1))
     assert after.valid_signers() == ([theirs] if is_early else [ours, theirs])
+
+
+@pytest.mark.virtual_time
+async def test_a_leader_retires_only_the_absent_clients_of_its_own_datacenter() -> None:
+    absent, alive, foreign = (
+        ListedMachine(datacenter, node, f"k-{node}", f"e-{node}", ("client",), retire_after_s=1)
+        for datacenter, node in (("dc1", "absent"), ("dc1", "alive"), ("dc2", "foreign"))
+    )
+    leader = await leader_with(*BASE, absent, alive, foreign)
+    lan: Any = SimpleNamespace(
+        members=lambda: [SimpleNamespace(name="alive", status=MemberStatus.ALIVE)]
+    )
+    commits = leader.membership.commit = mock.AsyncMock(wraps=leader.membership.commit)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(retire_forever(leader, lan), 10 * POLL_S)
+    assert set(leader.membership.refresh().members()) == {alive, foreign}
+    assert commits.await_count == 1
+
+
+@pytest.mark.parametrize(
+    ("evidence", "is_revoked"),
+    [
+        (token_row(CLIENT, "agent", "secret", "accessor"), False),
+        (token_row(CLIENT, "replication", "secret", "accessor"), True),
+        (Revocation(Revoked.INVITATION, f"invitation/{CLIENT.enrolment_id}"), True),
+    ],
+)
+def test_a_pruned_client_is_revoked_for_good_if_it_may_have_been_a_server(
+    evidence: Row, is_revoked: bool
+) -> None:
+    found = server_revocations(Membership.of(*BASE, CLIENT, evidence), Membership.of(*BASE), "dc1")
+    assert bool(found.revocations) == is_revoked
+
+
+@pytest.mark.parametrize(
+    ("owner", "policy", "is_pruned"),
+    [
+        (CLIENT, HUB, True),
+        (replace(CLIENT, enrolment_id="unknown"), HUB, False),
+        (replace(CLIENT, datacenter="removed"), HUB, True),
+        (replace(CLIENT, datacenter="removed"), replace(HUB, datacenter="dc2"), False),
+        (CLIENT, replace(HUB, datacenter="dc2"), False),
+    ],
+)
+def test_a_token_without_a_machine_is_pruned_by_its_datacenter_or_after_a_removal_by_the_primary(
+    owner: ListedMachine, policy: TrustPolicy, is_pruned: bool
+) -> None:
+    rows = Roles(removals={"removed": 1}), token_row(owner, "agent", "secret", "accessor")
+    record = Membership.of(UNLISTED_KEYS, *rows, _batch("dc1", CLIENT.enrolment_id))
+    assert bool(tombstones_for(record, policy, [], 0)) == is_pruned
+
+
+@pytest.mark.parametrize(
+    ("later_rows", "is_exposed"),
+    [((), True), ((SERVER,), False), ((Roles(removals={"dc1": 1}),), False)],
+)
+def test_our_signers_are_revoked_only_if_an_active_server_has_vanished(
+    later_rows: tuple[Row, ...], is_exposed: bool
+) -> None:
+    found = exposed_signers(trust_values.record(SERVER), trust_values.record(*later_rows), "dc1", 1)
+    assert bool(found.revocations) == is_exposed
+
+
+def test_the_service_names_that_a_branch_reports_count_only_for_itself() -> None:
+    rows = (
+        Revocation(Revoked.MACHINE, "e1/web"),
+        Revocation(Revoked.MACHINE, "e3/db").scoped("shop@0:"),
+    )
+    assert services_by_enrolment(Membership.of(*rows)) == {"e1": ["web"]}
+
+
+def test_a_server_that_is_still_listed_gets_no_permanent_revocation() -> None:
+    record = Membership.of(*BASE, SERVER)
+    assert not server_revocations(record, record, "dc1").revocations
+
+
+def test_a_machine_is_revoked_only_together_with_its_key() -> None:
+    rows = _revoked(CLIENT)
+    assert [revoked_machines(Membership.of(*some)) for some in (rows, rows[:2], rows[::2])] == [
+        [CLIENT],
+        [],
+        [],
+    ]
+
+
+def test_a_spent_invitation_names_no_service() -> None:
+    assert not services_by_enrolment(Membership.of(Revocation(Revoked.INVITATION, "invitation/e1")))

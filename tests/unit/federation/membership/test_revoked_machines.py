@@ -12,15 +12,23 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as c
+from proconsul.domain.enrolment.agent_ca import Readmission
 from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.machines import RevokeRequest
-from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Datacenter, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
+from proconsul.enrolment.agent_ca.listing import revocations_of
+from proconsul.enrolment.agent_ca.readmission import (
+    ReadmissionClient,
+    _is_self_reported,
+    check_readmission,
+)
 from proconsul.federation.membership import machines, withdrawal
+from proconsul.federation.membership.enforcement import _is_out_of_wan
 from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
@@ -29,6 +37,7 @@ from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
+    POLICY,
     READMITTED,
     REMOVED,
     SECONDARY_SIGNER,
@@ -192,3 +201,84 @@ def test_a_signer_is_invalid_once_it_is_revoked_or_its_datacenter_is_removed() -
     assert signer in record().valid_signers()
     for update in (Revocation(Revoked.SIGNER, signer.key_id), REMOVED):
         assert [valid.datacenter for valid in record(update).valid_signers()] == ["dc1"]
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+def test_revoking_a_server_again_spares_the_signers_that_came_after_it(is_done: bool) -> None:
+    server = machine("s3")
+    marks = [Revocation(kind, server.key_id) for kind in (Revoked.KEY, Revoked.SIGNER) if is_done]
+    rows = revocations_of(record(server, *marks), server, 1, "stolen")
+    assert any(row.kind is Revoked.SIGNER for row in rows) != is_done
+
+
+def test_a_branch_readmits_only_its_own_servers() -> None:
+    own = machine("s3", "dc3")
+    foreign = machine("s1", "dc1")
+    known = record(Roles().with_branch("dc3"), own, foreign)
+    policy = replace(POLICY, datacenter="dc3")
+    check_readmission(known, policy, own)
+    with pytest.raises(DomainError, match="only its own servers"):
+        check_readmission(known, policy, foreign)
+
+
+@pytest.mark.parametrize(
+    ("is_revoked", "reason"), [(True, "our key is revoked"), (False, "it has no signer")]
+)
+async def test_a_server_learns_why_it_is_not_readmitted(is_revoked: bool, reason: str) -> None:
+    client = ReadmissionClient(await leader_with(), mock.Mock(), mock.Mock(), mock.Mock())
+    rows = Membership.of(Revocation(Revoked.KEY, "key")).encode() if is_revoked else None
+    with pytest.raises(DomainError, match=reason):
+        await client.apply("dc2", Readmission(rows))
+
+
+async def test_a_key_selects_one_of_the_machines_that_share_a_name() -> None:
+    namesake = replace(WEB, key_id="other-key", enrolment_id="other")
+    leader = await leader_with(WEB, namesake)
+    await Revoker(leader).revoke("web", key="other")
+    assert leader.membership.refresh().members() == [WEB]
+
+
+def test_revoking_a_client_spares_the_signers() -> None:
+    client = machine("till", role="client")
+    assert {row.kind for row in revocations_of(record(client), client, 1, "stolen")} == {
+        Revoked.KEY,
+        Revoked.MACHINE,
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "is_out"),
+    [
+        ("s1.dc1", False),
+        ("s2.dc2", False),
+        ("s3.dc3", True),
+        ("s4.shop", True),
+        ("stolen.dc2", True),
+    ],
+)
+async def test_removed_confined_and_revoked_servers_are_kept_out_of_the_wan(
+    name: str, is_out: bool
+) -> None:
+    servers = [machine(*each.split(".")) for each in ("s1.dc1", "s2.dc2", "s4.shop", "stolen.dc2")]
+    leader = await leader_with(REMOVED.with_branch("shop"), *servers, revocation(servers[-1]))
+    assert _is_out_of_wan(leader, name) == is_out
+
+
+async def test_the_last_server_is_revoked_only_with_force_and_may_be_revoked_again() -> None:
+    server = machine("s1", "dc1")
+    leader = await leader_with(server)
+    await Revoker(leader).revoke("s1")
+    assert leader.membership.refresh().is_active(server)
+    for _ in range(2):
+        assert not (await Revoker(leader).revoke("s1", force=True)).refusal
+        assert not leader.membership.refresh().is_active(server)
+
+
+async def test_the_last_gateway_is_kept_even_before_it_has_been_published() -> None:
+    leader = await leader_with(machine("g1", "dc1", "gateway"))
+    assert "no other working gateway" in (await Revoker(leader).revoke("g1")).refusal
+
+
+@pytest.mark.parametrize("roles", [Roles(), Roles().with_branch("dc3")])
+def test_only_a_branchs_machine_may_be_unknown_to_the_server_that_readmits_us(roles: Roles) -> None:
+    assert _is_self_reported(record(roles), machine("planted")) == roles.is_branch("dc3")

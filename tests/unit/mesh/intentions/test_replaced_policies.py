@@ -16,12 +16,20 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.requests import ConfigEntryQuery, IntentionMatchEntry
+from proconsul.domain.mesh.requests import (
+    ConfigEntryQuery,
+    IntentionMatchEntry,
+    IntentionQueryCheck,
+    IntentionQueryMatch,
+    IntentionQueryRequest,
+)
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
+from proconsul.mesh.config_entries.destinations import exclusively, has_rows
 from proconsul.mesh.config_entries.transition import content
 from proconsul.mesh.intentions.replication import IntentionReplica, Remote
 from proconsul.rpc import methods
 from proconsul.server.acl import replication
+from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
@@ -316,3 +324,67 @@ def test_only_its_own_source_keeps_an_id_beside_a_peer(
     other = {"Name": "till", "Action": "allow", "Peer": "shop" if has_peer else ""}
     server.write(entry(claim | {"Action": "allow", "LegacyID": legacy_id}, other))
     assert any(source.legacy_id for source in read(server).sources) == is_kept
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("other", "waits"), [("db", True), ("DB", True), ("api", False)])
+async def test_all_spellings_of_a_destination_share_one_lock(other: str, waits: bool) -> None:
+    server: Any = Server()
+
+    async def write() -> None:
+        async with exclusively(server, other):
+            pass
+
+    async with exclusively(server, "db"):
+        writing = asyncio.ensure_future(write())
+        _, waiting = await asyncio.wait([writing], timeout=5)
+    await writing
+    assert bool(waiting) == waits
+
+
+@pytest.mark.parametrize("match", [None, IntentionQueryMatch("sideways")])
+def test_a_match_needs_a_known_type(match: IntentionQueryMatch | None) -> None:
+    with pytest.raises(RequestError, match="must specify a match type"):
+        Server().call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match))
+
+
+def test_an_empty_namespace_is_the_default_one() -> None:
+    server = Server()
+    create(server, row("old", action="deny"))
+    create(server, row("new"))
+    match = IntentionQueryMatch("destination", [IntentionMatchEntry("", "db")])
+    assert (
+        len(server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches[0])
+        == 2
+    )
+    for source in ("old", "new"):
+        check = IntentionQueryCheck("default", source, "", "db", "consul")
+        assert server.call(methods.INTENTION_CHECK, IntentionQueryRequest(check=check)).allowed == (
+            source == "new"
+        )
+
+
+def test_a_secondary_logs_the_intentions_that_it_deletes(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    server: Any = Secondary()
+    for number, source in enumerate(("old", "new"), 1):
+        stored = ixn.with_hash(replace(row(source), id=str(UUID(int=number))))
+        commit(IntentionReplica(server), Remote([stored], []))
+    assert "old => db (allow)" in caplog.text
+    assert "new => db" not in caplog.text
+
+
+def test_an_intention_of_another_namespace_does_not_match() -> None:
+    server = Server()
+    create(server, row("old"))
+    match = IntentionQueryMatch("destination", [IntentionMatchEntry("other", "db")])
+    assert server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches == [
+        None
+    ]
+
+
+def test_an_entry_replaces_only_the_rows_of_its_own_destination() -> None:
+    server: Any = Server()
+    create(server, row("old"))
+    entries = ONLY_NEW, ONLY_NEW | {"Name": "api"}, {"Kind": "service-defaults", "Name": "db"}
+    assert [has_rows(server, from_map(each)) for each in entries] == [True, False, False]

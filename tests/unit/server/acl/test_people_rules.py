@@ -3,27 +3,39 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import get_args
+from typing import Any, get_args
+from unittest import mock
 from uuid import uuid4
 
 import pytest
 
-from proconsul.domain.acl.authorizer import Permission, authorizer
+from proconsul.domain.acl import oidc
+from proconsul.domain.acl.authorizer import NOBODY, Permission, authorizer
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.ready_roles import dialling_role
 from proconsul.domain.acl.requests import ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLAuthMethod, ACLToken
 from proconsul.domain.base import raw_time
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
-from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
+from proconsul.domain.federation.removed_people import (
+    PEOPLE_MAX,
+    PersonRemoval,
+    removals_of,
+    removed_name,
+)
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedIdentities, CertifiedPerson
 from proconsul.domain.mesh.ca.types import IndexedCARoots
-from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca import people
+from proconsul.mesh.ca.anchors import AnchorSources, AnchorView, anchors_of
+from proconsul.mesh.ca.requesters import NAME_CHARS_MAX, NAMES_MAX, with_certified_name
+from tests.support.listed_machines import leader_with
 from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.unit.server.acl.test_method_permissions import NEEDS
 
@@ -134,3 +146,90 @@ def test_any_number_of_people_displaces_no_revoked_machine() -> None:
     markers = anchors(Membership.of(machine, *revocations, *people)).federation.excluded_markers
     assert exclusions.marker_of(machine) in markers
     assert len(markers) == 1 + PEOPLE_MAX
+
+
+def _names(count: int) -> tuple[str, ...]:
+    return tuple(f"name-{number}" for number in range(count))
+
+
+@pytest.mark.parametrize(
+    ("name", "earlier", "fits"),
+    [
+        ("web", _names(NAMES_MAX - 1), True),
+        ("web", _names(NAMES_MAX), False),
+        ("w" * NAME_CHARS_MAX, (), True),
+        ("w" * (NAME_CHARS_MAX + 1), (), False),
+        ("web", ("*",), False),
+    ],
+    ids=["most names", "too many", "longest name", "too long", "after a wildcard"],
+)
+def test_certified_names_beyond_the_limits_become_a_wildcard(
+    name: str, earlier: tuple[str, ...], fits: bool
+) -> None:
+    assert set(with_certified_name(name, earlier)) == ({name, *earlier} if fits else {"*"})
+
+
+@pytest.mark.parametrize(("signed_in_ns", "is_kept"), [(4, False), (5, False), (6, True)])
+def test_the_note_of_a_removed_person_stays_only_after_a_later_sign_in(
+    signed_in_ns: int, is_kept: bool
+) -> None:
+    assert (
+        bool(people._after_closing(5, CertifiedPerson("ada", signed_in_ns=signed_in_ns))) == is_kept
+    )
+    assert people._after_closing(5, None) is None
+
+
+@pytest.mark.parametrize(("secret", "has_acls"), [("", True), ("secret", False)])
+async def test_nobody_is_a_person_without_a_secret_or_without_acls(
+    secret: str, has_acls: bool
+) -> None:
+    resolver = mock.Mock(enabled=has_acls, **{"peek.return_value": (True, None)})
+    unused: Any = None
+    assert await people.PersonalLeaves(unused, resolver, unused).token_of(secret, NOBODY) is None
+
+
+@pytest.mark.parametrize(
+    ("description", "is_local", "person"),
+    [
+        ("person ada", False, "ada"),
+        ("person ada", True, ""),
+        ("person in charge", False, ""),
+        ("ada", False, ""),
+    ],
+)
+def test_only_a_global_token_with_a_valid_name_is_a_persons(
+    description: str, is_local: bool, person: str
+) -> None:
+    assert person_of(ACLToken(description=description, local=is_local)) == person
+
+
+@pytest.mark.parametrize(("given_ns", "stored_ns"), [(0, oidc.TOKEN_TTL_NS), (10**11, 10**11)])
+def test_the_tokens_of_people_always_expire(given_ns: int, stored_ns: int) -> None:
+    method = ACLAuthMethod("m", "oidc", max_token_ttl_ns=given_ns)
+    assert oidc.with_defaults(method).max_token_ttl_ns == stored_ns
+
+
+async def test_a_person_gets_leaves_only_with_a_token_from_after_her_removal_and_no_longer_than_that() -> (
+    None
+):
+    leader = await leader_with(PersonRemoval("ada", 100).row())
+    leaves = people.PersonalLeaves(leader, mock.Mock(), AnchorView(leader))
+    ends_ns = leader.unix_ns() + 10**9
+
+    def token(created_ns: int) -> ACLToken:
+        times = {"raw_create_time": raw_time(created_ns), "raw_expiration_time": raw_time(ends_ns)}
+        return ACLToken(description="person ada", **times)
+
+    with pytest.raises(PermissionDeniedError, match="ada was removed"):
+        await leaves.record(token(100), "web")
+    for identity in ("web", "db"):
+        assert (await leaves.record(token(101), identity)).ends_ns == ends_ns
+    assert leader.store.metadata.get(CERTIFIED_PEOPLE, "ada").value.identities == ("db", "web")
+
+
+def test_a_branchs_cutoff_is_no_removal() -> None:
+    removal = PersonRemoval("ada", 100)
+    assert [removed_name(row) for row in (removal.row(), removal.cutoff_of_branch("shop", 0))] == [
+        "ada",
+        "",
+    ]
