@@ -74,13 +74,14 @@ def test_only_known_fields_and_an_index_that_blocks_are_passed_on() -> None:
 
 
 def test_an_honest_response_of_every_method_is_accepted() -> None:
+    omitted = "peer_name|missing_members|^datacenters"  # Only peers and groups have these.
     for type_, method in {m.response: m for m in methods.METHODS.values()}.items():
         if method is methods.AUTO_CONFIG_INITIAL:  # it is protobuf, and never forwarded
             continue
         is_wrapped = isinstance(type_, type) and issubclass(type_, SelfMarshalled)
         is_empty = is_wrapped or method in (methods.OPERATOR_USAGE, methods.SUBSCRIPTION_POLL)
         try:
-            response = type_() if is_empty else filled(type_, lambda _: "shop", omitted="peer_name")
+            response = type_() if is_empty else filled(type_, lambda _: "shop", omitted)
         except ValueError:  # the struct checks how its fields relate
             response = type_()
         if type_ is ServerReport:

@@ -51,6 +51,7 @@ class _Server:
     def __init__(self) -> None:
         self.datacenter = "dc1"
         self.membership = Membership()
+        self.groups = SimpleNamespace(find=lambda _name: None)
         self.is_leader = False
         self.is_rebuilding = False
         self.is_branch = False
