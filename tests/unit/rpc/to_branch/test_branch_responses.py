@@ -74,7 +74,7 @@ def test_only_known_fields_and_an_index_that_blocks_are_passed_on() -> None:
 
 
 def test_an_honest_response_of_every_method_is_accepted() -> None:
-    omitted = "peer_name|missing_members|^datacenters"  # Only peers and groups have these.
+    omitted = r"peer_name|missing_members|^\.datacenters$"  # Only peers and groups have these.
     for type_, method in {m.response: m for m in methods.METHODS.values()}.items():
         if method is methods.AUTO_CONFIG_INITIAL:  # it is protobuf, and never forwarded
             continue
