@@ -123,7 +123,7 @@ async def crash(agents: Datacenter) -> None:
     host = f"{agents.client.host}0"
     config = agents.client_config | {"node_name": "visitor", "node_id": str(uuid.UUID(int=1))}
     with beside.agent(beside.ours("ours", beside.ROOT), host, config):
-        await asyncio.to_thread(beside.until, "a client joins", partial(beside.leads, host))
+        await asyncio.to_thread(beside.until, partial(beside.leads, host), "a client joins")
         async with session(host, APPLICATION) as http:
             for service in random.sample(range(SERVICES), 20) * 3:
                 await http.request("GET", f"/v1/health/service/s{service}?stale")

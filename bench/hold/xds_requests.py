@@ -25,7 +25,7 @@ _GATEWAY = {"ID": "gateway", "Name": "gateway", "Kind": "mesh-gateway", "Port": 
 
 
 def open_grpc_port(target: Target) -> None:
-    """Registers a gateway with the leader, which then opens its gRPC port. Raises OSError."""
+    """Registers a gateway with the leader, which then opens its gRPC port. Waits for that."""
     target.cluster.request("PUT", _REGISTER, _GATEWAY, host=target.leader)
     dial = partial(connect, target.leader, GRPC_PORT)
     until(dial, "the gRPC port opens", SECONDS_MAX, not_yet=(ConnectionRefusedError,)).close()

@@ -162,7 +162,7 @@ async def measure(
         expected = await churn(clients, seconds)
         load = (server.cpu_s() - before_s) / (time.monotonic() - began)
         await asyncio.to_thread(
-            beside.until, "all changes arrive", lambda: len(delays_s) == expected
+            beside.until, lambda: len(delays_s) == expected, "all changes arrive"
         )
         percentiles = statistics.quantiles(delays_s, n=100, method="inclusive")
         row = [count, count * INSTANCES, 100 * load, server.memory_mib()]
