@@ -6,6 +6,7 @@ import argparse
 import fcntl
 import json
 import os
+import shlex
 import subprocess
 import tempfile
 import time
@@ -56,7 +57,7 @@ def main(options: argparse.Namespace, selection: Sequence[str]) -> int:
             return 0
         BatchRunner(revision, len(remaining)).run(phases, options.jobs)
     summary = summarise()
-    print(summary.as_markdown())
+    print(summary.as_markdown(shlex.join(selection)))
     return 0 if summary.has_passed else 1
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import tempfile
 from collections.abc import Sequence
@@ -102,18 +103,35 @@ class StageReport:
         self._failed: list[str] = []
 
     def start(self, command: Command) -> LoggedProcess:
-        journal = [f"--journal={self._journal}"] if "pytest" in command.arguments else []
-        return LoggedProcess(command, self._directory / command.name, journal)
+        log = self._directory / command.name
+        options = [f"--journal={self._journal}", f"--list-to={log.with_suffix('.json')}"]
+        return LoggedProcess(command, log, options if "pytest" in command.arguments else [])
 
     def finish(self, process: LoggedProcess, status: int) -> None:
         """A feature or `-k` need not select a test in each run of pytest."""
         name = process.command.name
-        is_empty = status == _NO_TESTS_COLLECTED and "pytest" in process.command.arguments
-        has_passed = status == 0 or is_empty
+        is_pytest = "pytest" in process.command.arguments
+        problem = self._incompleteness(process.log.with_suffix(".json")) if is_pytest else None
+        is_empty = is_pytest and status == _NO_TESTS_COLLECTED
+        has_passed = is_empty or (status == 0 and problem is None)
         print(_DOTS.sub("", process.log.read_text(errors="replace")), end="")
+        if problem and not is_empty:
+            print(f"\n{self._target}: {name} ended with status {status}, {problem}")
         print(f"{self._target}: {name} {'passed' if has_passed else 'FAILED'}")
         if not has_passed:
             self._failed.append(name)
+
+    def _incompleteness(self, listing: Path) -> str | None:
+        """Says which selected tests lack a result. The status 0 proves nothing, as `os._exit(0)` shows."""
+        try:
+            selected = json.loads(listing.read_text())
+        except (FileNotFoundError, json.JSONDecodeError):
+            return "before it had collected its tests"
+        recorded = {result.test for result in results.read(self._journal)}
+        missing = [test for test, *_ in selected if test not in recorded]
+        if not missing:
+            return None
+        return f"and {len(missing)} of its tests have no result. The first is {missing[0]}"
 
     def show_progress(self, running: list[str]) -> None:
         if self._stopwatch.is_due():

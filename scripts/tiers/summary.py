@@ -25,7 +25,10 @@ _HASH_LENGTH = 10
 
 
 def _git(*arguments: str) -> str:
-    return subprocess.check_output(["git", *arguments], text=True, errors="replace")
+    try:
+        return subprocess.check_output(["git", *arguments], text=True, errors="replace")
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        raise SystemExit("test-all: results belong to a commit, so run it in a git clone") from None
 
 
 def present_revision() -> str:
@@ -82,7 +85,8 @@ class Summary:
     def counts(self) -> str:
         return f"{counts(self._last.values())}, {len(self.with_outcome('not run'))} not run"
 
-    def as_markdown(self) -> str:
+    def as_markdown(self, selection: str) -> str:
+        """`selection` has the arguments that have selected the tests. It is empty for all tests."""
         sections = {
             "Commits whose results count": self._commits(),
             "Skipped": self._skipped(),
@@ -92,7 +96,8 @@ class Summary:
         bodies = {title: "\n".join(lines) for title, lines in sections.items()}
         blocks = [f"## {title}\n\n{body}" for title, body in bodies.items() if body]
         verdict = "passed" if self.has_passed else "NOT PASSED"
-        return "\n\n".join([*blocks, f"test-all: {verdict} on {self._revision}: {self.counts()}"])
+        scope = f"{self._revision}, only for `{selection}`" if selection else self._revision
+        return "\n\n".join([*blocks, f"test-all: {verdict} on {scope}: {self.counts()}"])
 
     def _commits(self) -> Iterator[str]:
         passed = Counter(self._last[test].revision for test in self.with_outcome("passed"))

@@ -11,11 +11,16 @@ import pytest
 
 from scripts.tiers import plan, stages
 from scripts.tiers.plan import Batch, Case, Duration, Lane
-from scripts.tiers.processes import Command, Queue
+from scripts.tiers.processes import PYTEST, Command, Queue
 from scripts.tiers.results import Result
 from scripts.tiers.summary import Summary
 
 ROOT = Path(__file__).resolve().parents[2]
+FEW_PLUGINS = {
+    "PYTHONPATH": str(ROOT),
+    "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    "PYTEST_PLUGINS": "pytest_timeout,tests.support.tiers,tests.support.required",
+}
 TESTS = """
 import os, pathlib, signal, time, pytest
 pytestmark = [pytest.mark.nightly, pytest.mark.peer]
@@ -53,14 +58,8 @@ def commit(files: dict[str, str]) -> str:
 
 
 def run_all(*arguments: str) -> tuple[int, str]:
-    """Runs the command of `make test-all` in the current directory, with the few plugins that it needs."""
-    environment = {
-        "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(ROOT),
-        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-        "PYTEST_PLUGINS": "pytest_timeout,tests.support.tiers,tests.support.required",
-        "PROCONSUL_REQUIRE_PEERS": "1",
-    }
+    """Runs the command of `make test-all` in the current directory."""
+    environment = {"PATH": os.environ["PATH"], **FEW_PLUGINS, "PROCONSUL_REQUIRE_PEERS": "1"}
     command = [sys.executable, "-m", "scripts.tiers", "test-all", *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
@@ -94,6 +93,8 @@ def test_a_run_resumes_after_an_interrupt_and_after_a_fix(first_commit: str) -> 
     assert f"- {fix} Add fix (2 passed)" in output
     assert f"test_teardown` failed on {first_commit}, and passed on {fix}" in output
     assert Path("build/runs").read_text() == "x"
+    output = run_all(f"--since={first_commit}", "--summary", "-k", "good")[1]
+    assert f"passed on {fix}, only for `-k good`: 1 passed" in output
 
     Path("fix").write_text("not committed")
     assert f"0 of 5 tests have passed on {fix}+changes." in run_all("--estimate")[1]
@@ -129,6 +130,27 @@ def test_a_failing_stage_hides_no_later_one(capsys: pytest.CaptureFixture[str]) 
     output = capsys.readouterr().out
     assert "third ran" in output
     assert output.splitlines()[-1].startswith("ci: FAILED in first, third: ")
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("first_commit")
+@pytest.mark.parametrize(
+    ("code", "complaint"),
+    [
+        ("def test_b(): os._exit(0)", "1 of its tests have no result"),
+        ("def test_b(): pytest.exit('enough', 0)", "have no result"),
+        ("os._exit(0)", "before it had collected its tests"),
+    ],
+)
+def test_a_stage_fails_if_pytest_ends_early_with_status_0(
+    code: str, complaint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    commit({"tests/unit/test_b.py": f"import os, pytest\ndef test_a(): ...\n{code}"})
+    command = Command("units", [*PYTEST, "tests/unit"], FEW_PLUGINS)
+    assert stages.run("test", [[Queue([command])]]) == 1
+    output = capsys.readouterr().out
+    assert complaint in output
+    assert output.splitlines()[-1].startswith("test: FAILED in units: ")
 
 
 @pytest.mark.parametrize(
