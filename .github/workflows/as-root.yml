@@ -38,7 +38,7 @@ jobs:
           COMMAND: ${{ inputs.command }}
           FEATURE: ${{ inputs.feature }}
           PROCONSUL_REQUIRE_PEERS: "1"
-      - if: failure()
+      - if: failure() || cancelled() # a timeout cancels the job
         uses: actions/upload-artifact@v4
         with:
           name: logs of ${{ inputs.command == '.ci/run' && 'CI' || inputs.command }}
