@@ -31,6 +31,7 @@ class Benchmark:
     with_consul: str = ""
     """Further arguments if a later Consul is given, with `{}` for its path. `--consul=` leaves out 1.8.7."""
     environment: Mapping[str, str] = field(default_factory=dict)
+    needs_consul: bool = False
 
 
 _ONLY_CURRENT = "--current {} --consul="
@@ -53,6 +54,7 @@ BENCHMARKS = {
     "events-on-consul": Benchmark(
         "pytest -q -p no:randomly tests/e2e/test_events_under_calls_in_full.py",
         environment={"PROCONSUL_CALLS_ON": "current-consul"},
+        needs_consul=True,
     ),
 }
 ENDURANCE = {
@@ -123,6 +125,8 @@ def main() -> None:
     options, extra = parser.parse_known_args()
     benchmark = (BENCHMARKS | ENDURANCE)[options.name]
     consul = os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", "")
+    if benchmark.needs_consul and not consul:
+        parser.error(f"{options.name} needs CONSUL=path")
     if not options.publish:
         _run(benchmark, consul, extra)
         return
