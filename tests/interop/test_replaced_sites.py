@@ -166,7 +166,13 @@ def _arrival(primary: AgentProcess, directory: Path, number: int) -> list[tuple[
     return [(status, out + err) for status, out, err in results]
 
 
-@pytest.fixture(params=["consul-1.8", "current-consul", "previous"])
+@pytest.fixture(
+    params=[
+        "consul-1.8",
+        pytest.param("current-consul", marks=pytest.mark.given("CONSUL")),
+        "previous",
+    ]
+)
 def other(request: pytest.FixtureRequest, tmp_path: Path) -> Program:
     if request.param == "previous":
         return ("env", f"PYTHONPATH={extract_previous(tmp_path)}", *OURS)
