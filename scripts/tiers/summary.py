@@ -25,7 +25,10 @@ _HASH_LENGTH = 10
 
 
 def _git(*arguments: str) -> str:
-    return subprocess.check_output(["git", *arguments], text=True, errors="replace")
+    try:
+        return subprocess.check_output(["git", *arguments], text=True, errors="replace")
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        raise SystemExit("test-all: results belong to a commit, so run it in a git clone") from None
 
 
 def present_revision() -> str:
@@ -78,7 +81,8 @@ class Summary:
     def has_passed(self) -> bool:
         return not self.with_outcome("failed") and not self.with_outcome("not run")
 
-    def as_markdown(self) -> str:
+    def as_markdown(self, selection: str) -> str:
+        """`selection` has the arguments that have selected the tests. It is empty for all tests."""
         sections = {
             "Commits whose results count": self._commits(),
             "Skipped": self._skipped(),
@@ -90,7 +94,8 @@ class Summary:
         verdict = "passed" if self.has_passed else "NOT PASSED"
         not_run = len(self.with_outcome("not run"))
         counts = f"{format_counts(self._last.values())}, {not_run} not run"
-        return "\n\n".join([*blocks, f"test-all: {verdict} on {self._revision}: {counts}"])
+        scope = f"{self._revision}, only for `{selection}`" if selection else self._revision
+        return "\n\n".join([*blocks, f"test-all: {verdict} on {scope}: {counts}"])
 
     def _commits(self) -> Iterator[str]:
         passed = Counter(self._last[test].revision for test in self.with_outcome("passed"))
