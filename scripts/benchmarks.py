@@ -28,8 +28,9 @@ SECTION = re.compile(r"(?s)<!-- (\S+) -->\n.*?<!-- end -->")
 class Benchmark:
     arguments: str
     """The arguments of `python -m`, quoted as for a shell."""
-    with_consul: str = ""
-    """Further arguments if a later Consul is given, with `{}` for its path. `--consul=` leaves out 1.8.7."""
+    with_consul: str | None = None
+    """Further arguments if a later Consul is given, with `{}` for its path. `--consul=` leaves out 1.8.7.
+    It is empty if the benchmark reads the path from the environment, and None if it cannot use one."""
     environment: Mapping[str, str] = field(default_factory=dict)
     needs_consul: bool = False
 
@@ -47,12 +48,13 @@ BENCHMARKS = {
     "calls": Benchmark("bench.call_cost", "--current {}"),
     "links": Benchmark("bench.links", "--consul {}"),
     "fleet": Benchmark("bench.fleet"),
-    "disks": Benchmark("bench.disk_wear"),
+    "disks": Benchmark("bench.disk_wear", ""),
     "hold": Benchmark("bench.hold"),
     "sizing-clients": Benchmark("bench.sizing"),
     "sizing-pods": Benchmark("bench.proxies sizing"),
     "events-on-consul": Benchmark(
         "pytest -q -p no:randomly tests/e2e/test_events_under_calls_in_full.py",
+        with_consul="",
         environment={"PROCONSUL_CALLS_ON": "current-consul"},
         needs_consul=True,
     ),
@@ -99,7 +101,7 @@ def _describe_machine() -> str:
 def _run(benchmark: Benchmark, consul: str, extra: list[str]) -> str:
     """Shows the output while it runs, and returns it. Exits if the benchmark fails."""
     arguments = shlex.split(benchmark.arguments)
-    if consul:
+    if consul and benchmark.with_consul:
         arguments += shlex.split(benchmark.with_consul.format(shlex.quote(consul)))
     lines = []
     with subprocess.Popen(
@@ -127,13 +129,15 @@ def main() -> None:
     consul = os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", "")
     if benchmark.needs_consul and not consul:
         parser.error(f"{options.name} needs CONSUL=path")
+    if consul and benchmark.with_consul is None:
+        parser.error(f"{options.name} cannot use a later Consul: leave CONSUL out")
     if not options.publish:
         _run(benchmark, consul, extra)
         return
     if options.name not in SECTION.findall(PAGE.read_text()):
         parser.error(f"{PAGE.name} has no table of {options.name}")
     facts = [f"commit {_clean_commit()}", time.strftime("%Y-%m-%d", time.gmtime())]
-    if consul and benchmark.with_consul:
+    if consul:
         facts.append(subprocess.check_output([consul, "version"], text=True).partition("\n")[0])
     title = shlex.join([options.name, *extra])
     caption = f"*`{title}`: {', '.join(facts)}. {_describe_machine()}.*"
