@@ -222,7 +222,7 @@ def test_dial_reaches_an_envoy_with_half_close_once_an_intention_allows_it(
     until(lambda: machine.agent.get("/v1/health/connect/ssh?passing"))
     denied = dial()
     assert (denied.returncode, denied.stdout) == (1, b"")
-    assert b"`proconsul intention create admin ssh`" in denied.stderr
+    assert b"`proconsul intention create -replace admin ssh`" in denied.stderr
     mesh.intention("create", "admin", "ssh")
     until(lambda: dial().returncode == 0)
     allowed = dial()

@@ -350,6 +350,6 @@ def test_a_token_without_an_audience_is_valid_if_none_is_bound() -> None:
     check_claims(JwtConfig(), {"iat": NOW, "exp": NOW + 60}, NOW)
 
 
-def test_mapped_claims_become_variables() -> None:
-    identity = run_blocking(validator(ISSUER.config()).verify(signed(), NOW))
+async def test_mapped_claims_become_variables() -> None:
+    identity = await validator(ISSUER.config()).verify(signed(), NOW)
     assert identity.variables == {"value.name": "web", "value.team": ""}

@@ -533,9 +533,9 @@ def test_the_description_of_a_confined_token_may_be_repeated() -> None:
     assert endpoints.token(accessor_id=token.accessor_id, description=token.description)
 
 
-def test_a_secret_that_is_not_ascii_is_only_unknown_beside_the_token_of_the_servers() -> None:
+async def test_a_secret_that_is_not_ascii_is_only_unknown_beside_the_token_of_the_servers() -> None:
     endpoints = AclEndpoints()
-    run_blocking(endpoints.server.set_metadata(SERVER_TOKEN, "secret"))
+    await endpoints.server.set_metadata(SERVER_TOKEN, "secret")
     source = store_source(endpoints.server)
     assert source.token("secret")[1]
     assert source.token("s\u00e9cret") == (True, None)
