@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import json
+from functools import partial
 from typing import Any
+
+import pytest
 
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.support.simulation.federation import Federation
@@ -18,11 +22,29 @@ def warning_of(machine: Machine, **fields: Any) -> str:
     return response.headers.get("X-Proconsul-Warning", "")
 
 
-def test_a_write_warns_of_members_that_contribute_nothing(federation: Federation) -> None:
+def test_a_write_warns_of_unknown_members(federation: Federation) -> None:
     c1 = federation["c1"]
     assert "No datacenter dc9 is known" in warning_of(c1, Datacenters=["dc1", "dc9"])
-    assert "gets nothing from dc3" in warning_of(c1, Datacenters=["*", "dc3"])
     assert not warning_of(c1, Datacenters=["*", "DC2", "dc3"], BranchServices=["web"])
+
+
+@pytest.mark.ci
+def test_confining_a_named_member_stops_neither_a_directory_nor_replication(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    directory = federation.directory / "entries"
+    directory.mkdir()
+    (directory / "eu.json").write_text(json.dumps(group_entry(Datacenters=["dc1", "dc2"])))
+    s1.run(f"config apply {directory}")
+    federation.confine("dc2")
+    s1.run(f"config apply {directory}")
+    (directory / "a.json").write_text(json.dumps({"Kind": "service-defaults", "Name": "a"}))
+    s1.run(f"config apply {directory}")
+    (v1,) = federation.add_datacenter("dc4", v1="server,gateway")
+    for machine in (v1, federation["t1"]):
+        copy = federation.until(partial(machine.get, "/v1/config/datacenter-group/eu"))
+        assert copy["Datacenters"] == ["dc1", "dc2"]
 
 
 def test_lists_name_the_members_that_they_lack(federation: Federation) -> None:

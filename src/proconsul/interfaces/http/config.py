@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -107,20 +107,6 @@ def _group_members(entry: c.ConfigEntry) -> set[str]:
     return {go_lower(name) for name in names} - {c.WILDCARD}
 
 
-def _group_warnings(entry: c.DatacenterGroupConfigEntry, sites: _Sites) -> Iterator[str]:
-    members = _group_members(entry)
-    if sites.names is not None and (unknown := members.difference(sites.names, sites.branches)):
-        yield (
-            f"No datacenter {some_names(sorted(unknown))} is known."
-            " It adds nothing to the group until it joins."
-        )
-    if not entry.branch_services and (branches := members.intersection(sites.branches)):
-        yield (
-            f"The group gets nothing from {some_names(sorted(branches))}, because a branch"
-            " contributes only the services in BranchServices."
-        )
-
-
 def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
     """An unknown datacenter is no reason to refuse the entry, because it may join later."""
     warnings = [write_warning(entry, sites.branches)]
@@ -129,8 +115,12 @@ def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
             f"No datacenter {some_names(sorted(unknown))} is known."
             " An intention that names it has no effect until it joins."
         )
-    if isinstance(entry, c.DatacenterGroupConfigEntry):
-        warnings += _group_warnings(entry, sites)
+    members = _group_members(entry)
+    if sites.names is not None and (unknown := members.difference(sites.names, sites.branches)):
+        warnings.append(
+            f"No datacenter {some_names(sorted(unknown))} is known."
+            " It adds nothing to the group until it joins."
+        )
     return " ".join(filter(None, warnings)) or None
 
 
