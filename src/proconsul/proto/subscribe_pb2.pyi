@@ -125,3 +125,14 @@ class ServiceUpdate(_message.Message):
     is_delete: bool
     name: str
     def __init__(self, is_delete: _Optional[bool] = ..., name: _Optional[str] = ...) -> None: ...
+
+class ServiceScope(_message.Message):
+    __slots__ = ("scope",)
+    class Scope(_message.Message):
+        __slots__ = ("namespace",)
+        NAMESPACE_FIELD_NUMBER: _ClassVar[int]
+        namespace: str
+        def __init__(self, namespace: _Optional[str] = ...) -> None: ...
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    scope: ServiceScope.Scope
+    def __init__(self, scope: _Optional[_Union[ServiceScope.Scope, _Mapping]] = ...) -> None: ...

@@ -113,6 +113,11 @@ def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool
     elif subject.is_health:
         event.health.is_delete = is_delete
         fill(event.health.instance, unpack_text(encode(row)))
+        if subject.is_of_group:
+            # A client keeps rows by the node's name, and the service's namespace and ID. The community
+            # edition then discards the namespace, so it separates the members without being shown.
+            scope = subscribe_pb2.ServiceScope(scope={"namespace": row.node.datacenter})
+            event.health.instance.service.MergeFromString(scope.SerializeToString())
     else:
         event.config_entry.is_delete = is_delete
         if subject.kind == SERVICE_INTENTIONS:

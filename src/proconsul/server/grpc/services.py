@@ -95,6 +95,7 @@ class GrpcServices:
         if datacenter in {"", self._context.datacenter}:
             events = local_events(self._publisher, subject, token, index)
         else:
+            subject = subject._replace(is_of_group=bool(self._context.groups.find(datacenter)))
             events = remote_events(partial(self._rpc, call), subject, token, datacenter)
         try:
             async with aclosing(events):

@@ -98,7 +98,9 @@ async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int
 
 def _delta(subject: Subject, old: list[Any], new: list[Any], index: int) -> Steps[Event]:
     def key(row: Any) -> Hashable:
-        return (row.node.node, row.service.id) if subject.is_health else getattr(row, "name", row)
+        if not subject.is_health:
+            return getattr(row, "name", row)
+        return row.node.datacenter if subject.is_of_group else "", row.node.node, row.service.id
 
     remaining = dict((yield from map_rows(old, lambda row: (key(row), row))))
     upserts = yield from filter_rows(new, lambda row: remaining.pop(key(row), None) != row)

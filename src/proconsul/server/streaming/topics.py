@@ -40,6 +40,8 @@ class Subject(NamedTuple):
     kind: str = ""
     peer: str = ""
     """For the topics of health: the peer from which the service is imported."""
+    is_of_group: bool = False
+    """True if the instances come from several datacenters, in which nodes may have equal names."""
 
     @property
     def is_health(self) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from typing import Any
 
 import pytest
@@ -14,6 +14,8 @@ from proconsul.domain.catalog.types import (
     Node,
     NodeService,
 )
+from proconsul.proto import subscribe_pb2
+from proconsul.server.grpc.messages import encode_update
 from proconsul.server.grpc.sources import remote_events
 from proconsul.server.streaming.topics import Subject, Topic
 
@@ -56,3 +58,25 @@ async def test_a_lower_index_counts_only_if_the_leader_confirms_it() -> None:
 @pytest.mark.virtual_time
 async def test_a_server_that_does_not_block_is_queried_rarely() -> None:
     assert len((await follow((0, "")))[1]) < 16
+
+
+async def test_equal_instances_of_two_members_of_a_group_stay_distinct() -> None:
+    """Consul's clients keep rows by the node's name, and the service's namespace and ID."""
+    subject = Subject(Topic.HEALTH, "web", is_of_group=True)
+    paris, berlin = (
+        CheckServiceNode(Node(node="n1", datacenter=name), NodeService(id="web"))
+        for name in ("paris", "berlin")
+    )
+    responses = enumerate([[paris, berlin], [berlin]], 1)
+
+    async def call(_method: object, _request: Any) -> Any:
+        index, rows = next(responses)
+        return IndexedCheckServiceNodes(index=index, nodes=rows)
+
+    async with aclosing(remote_events(call, subject, "t", "eu")) as events:
+        await anext(events)
+        delta = await anext(events)
+    assert (delta.upserts, delta.deletes) == ([], [paris])
+    update = subscribe_pb2.Event.FromString(encode_update(subject, paris, is_delete=True))
+    service = update.health.instance.service.SerializeToString()
+    assert subscribe_pb2.ServiceScope.FromString(service).scope.namespace == "paris"
