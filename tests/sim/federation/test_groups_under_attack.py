@@ -7,9 +7,11 @@ from itertools import count
 from typing import Any
 from unittest import mock
 
+from msgspec.structs import replace
+
 from proconsul.domain.catalog.types import IndexedServices
 from proconsul.domain.errors import NoLeaderError
-from proconsul.federation.groups import follower, rows, views
+from proconsul.federation.groups import follower, reads, rows, views
 from proconsul.federation.groups.follower import MemberLink
 from proconsul.rpc.from_branch import quota
 from tests.sim.federation.layouts import member_and_branch, starts_from
@@ -125,3 +127,42 @@ def test_an_agent_does_not_serve_a_deleted_group_from_its_cache(federation: Fede
     assert places(c1.get(f"{WEB}&cached")) == ["dc1/n1", "dc2/n1"]
     federation["s1"].run("config delete -kind datacenter-group -name eu")
     federation.until(lambda: b"No path to datacenter" in c1.http("GET", f"{WEB}&cached").body, 5)
+
+
+def test_a_branch_cannot_make_a_whole_response_look_stale(federation: Federation) -> None:
+    define(federation, **WITH_BRANCHES)
+    read = MemberLink.read
+
+    async def claim_age(link: MemberLink, *arguments: Any) -> Any:
+        response = await read(link, *arguments)
+        if link.name != "dc3":
+            return response
+        return replace(response, known_leader=False, last_contact_ns=10**18)
+
+    with mock.patch.object(MemberLink, "read", claim_age):
+        response = federation["s1"].http("GET", f"{WEB}&stale")
+    assert places(response.json()) == ["dc1/n1", "dc2/n1", "dc3/n1"]
+    assert response.headers["X-Consul-KnownLeader"] == "true"
+    assert response.headers["X-Consul-LastContact"] == "0"
+
+
+def test_the_consistent_reads_of_one_client_queue_without_delaying_others(
+    federation: Federation,
+) -> None:
+    define(federation)
+    s1 = federation["s1"]
+    ask = reads.GroupReads._ask
+    asked = []
+
+    async def stall(group: reads.GroupReads, subject: Any, member: Any, token: str) -> Any:
+        if token != s1.token:
+            asked.append(member.name)
+            await asyncio.sleep(2)
+        return await ask(group, subject, member, token)
+
+    with mock.patch.object(reads.GroupReads, "_ask", stall):
+        callers = [Watcher(s1, f"{WEB}&consistent", token="") for _ in range(20)]
+        federation.sleep(1)
+        assert places(s1.get(f"{WEB}&consistent")) == ["dc1/n1", "dc2/n1"]
+        assert asked.count("dc2") == 8
+        federation.until(lambda: all(caller.last.status == 200 for caller in callers))

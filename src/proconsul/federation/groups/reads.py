@@ -31,7 +31,7 @@ from proconsul.reads.query_cache import REQUEST_BYTES_MAX
 from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.forward import Forwarding
 from proconsul.rpc.table import ResultT
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.sweeper import Sweeper
@@ -48,6 +48,9 @@ MERGED_S = 5.0
 MERGED_MAX = 512
 MERGED_ROWS_MAX = 250_000
 """The limits for the responses that equal requests share, and for their rows together."""
+CONSISTENT_MAX = 256
+CONSISTENT_OF_CLIENT_MAX = 8
+"""The limits for the consistent reads in flight, each of which calls every member. Further ones wait."""
 
 Merge: TypeAlias = Callable[[list[Contribution]], Steps[ResultT]]
 """Returns the response, given the contributions in the order of the members' names."""
@@ -71,6 +74,7 @@ class GroupReads:
         self._merged: dict[Hashable, SingleFlight[Any]] = {}
         self._merged_rows = 0
         self._sweeper = Sweeper(self._forget_merged)
+        self._asking = FairSemaphore(CONSISTENT_MAX, of_client=CONSISTENT_OF_CLIENT_MAX)
 
     async def read(
         self, name: str, subject: GroupSubject, request: Any, merge: Merge[ResultT]
@@ -80,7 +84,7 @@ class GroupReads:
         if request.require_consistent:
             return await self._consistent(view, request, merge)
         encoded = encode(replace(request, token="", min_query_index=0, max_query_time_ns=0))
-        ages_ns = [row.age_ns for row in view.followers.values() if row.age_ns or row.lacks_leader]
+        ages_ns = _leaderless_ages_ns(view, self._context.datacenter)
         key = name, view.index, encoded  # No other view has this index, so it stands for the token.
         if (flight := self._merged.get(key)) is None:
             parts, failures = _followed(view, allow_stale=request.allow_stale)
@@ -119,9 +123,11 @@ class GroupReads:
         """
         members = list(view.followers)
         calls = (self._ask(view.subject, member, request.token) for member in members)
+        async with self._asking.slot():
+            outcomes = await run_concurrently("group", calls)
         parts = []
         failures = {}
-        for member, outcome in zip(members, await run_concurrently("group", calls), strict=True):
+        for member, outcome in zip(members, outcomes, strict=True):
             if isinstance(outcome, Exception):
                 failures[member.name] = outcome
             else:
@@ -189,6 +195,19 @@ def _followed(
         if follower.last is not None and (failure is None or view.keeps_rows):
             parts.append(_contribution(view.subject, member, follower.last, failure))
     return parts, failures
+
+
+def _leaderless_ages_ns(view: GroupView, own_datacenter: str) -> list[int]:
+    """Returns for how long members have had no leader. Clients may reject a whole response for that.
+
+    Other branches do not count, because one of them could then make everybody's rows look too old.
+    """
+    return [
+        follower.age_ns
+        for member, follower in view.followers.items()
+        if (follower.age_ns or follower.lacks_leader)
+        and (member.services is None or member.name == own_datacenter)
+    ]
 
 
 def _contribution(
