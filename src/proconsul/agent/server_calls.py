@@ -21,6 +21,7 @@ from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import decode, encode
 from proconsul.reads.leader_route import LeaderRoute
+from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.client.pool import ConnectionPool, Finish
@@ -150,6 +151,8 @@ class ServerCalls:
         is_stale = method.is_read and getattr(request, "allow_stale", False)
         is_local = getattr(request, method.datacenter_field, "") in ("", self._datacenter)
         for_leader = method.route is Routing.LEADER and is_local and not (blocks or is_stale)
+        # As in a view, the hold of this watch begins when its server is lost. Groups have no views.
+        holds_anew = blocks and method is methods.HEALTH_SERVICE_NODES
         server, finish = first or (
             self._choose(began, for_leader=for_leader, is_stale=is_stale),
             None,
@@ -180,9 +183,12 @@ class ServerCalls:
                     if is_stale and server.offers_reads:
                         self._router.read_failed(server, error, is_local=is_local)
                         # The voters get their chance, even if the query has blocked for long.
+                        holds_anew = True
+                        is_stale = False
+                    if holds_anew:
                         began = self._clock()
                         deadline = max(deadline, began + self._timeout_s)
-                        is_stale = False
+                        holds_anew = False
             if self._clock() >= began + self._hold_s:
                 if failure is None:  # the pool counts the other failures
                     self._metrics.incr("consul.client.rpc.failed")
