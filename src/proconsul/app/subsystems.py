@@ -20,7 +20,7 @@ from proconsul.enrolment.failover import undecided
 from proconsul.enrolment.gossip_keys import gossip_keys
 from proconsul.federation.branch_copies.endpoints import branch_copies
 from proconsul.federation.branch_lookups.endpoint import branch_lookups
-from proconsul.federation.groups.endpoints import group_findings
+from proconsul.federation.groups.findings import group_findings
 from proconsul.federation.membership.confinement import confinement
 from proconsul.federation.membership.generations import generations
 from proconsul.federation.membership.machines import machines

@@ -38,6 +38,7 @@ def test_confining_a_named_member_stops_neither_a_directory_nor_replication(
     (directory / "eu.json").write_text(json.dumps(group_entry(Datacenters=["dc1", "dc2"])))
     s1.run(f"config apply {directory}")
     federation.confine("dc2")
+    assert "the group eu gets nothing from dc2" in s1.status().output
     s1.run(f"config apply {directory}")
     (directory / "a.json").write_text(json.dumps({"Kind": "service-defaults", "Name": "a"}))
     s1.run(f"config apply {directory}")
@@ -78,3 +79,13 @@ def test_a_removal_lists_the_groups_that_name_the_datacenter(federation: Federat
     output = s1.run("federation remove -dry-run dc2")
     rows = [line.split() for line in output.splitlines() if "datacenter-group" in line]
     assert rows == [["datacenter-group", "eu", "Datacenters", "(all)"]]
+
+
+def test_the_status_reports_a_member_that_is_neither_known_nor_invited(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.put("/v1/config", group_entry(Datacenters=["*", "dc3", "dc4"], BranchServices=["web"]))
+    assert "the group eu names dc4, but no such datacenter" in s1.status().output
+    federation.invite("dc4", "-branch")
+    assert "group-member" not in s1.status().output

@@ -14,8 +14,6 @@ from typing import Any
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.matching import has_meta, has_tags
-from proconsul.domain.diagnosis.causes.replication import GROUP_NAME_TAKEN
-from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.filters.filter import Filter
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER, not_a_datacenter
 from proconsul.federation.groups.reads import GroupReads
@@ -27,7 +25,6 @@ from proconsul.server.catalog.health import passes_health_filter
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
-from proconsul.server.subsystem import Subsystem
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps, filter_rows, map_rows
@@ -232,17 +229,3 @@ def _service(request: o.ServiceSpecificRequest) -> GroupSubject:
         raise RequestError("Must provide service name")
     asked = o.ServiceSpecificRequest(service_name=request.service_name)
     return GroupSubject(methods.HEALTH_SERVICE_NODES, asked)
-
-
-def group_findings(context: ServerContext) -> Subsystem:
-    """Lets the primary report the groups whose name a datacenter has."""
-
-    def findings() -> Iterator[Finding]:
-        for entry in context.groups.stored() if context.config.identity.is_primary else ():
-            if entry.name in context.groups.datacenters():
-                reason = f"{entry.name} is both a datacenter and a group, so the group is not used"
-                yield GROUP_NAME_TAKEN.found(
-                    reason, datacenter=context.datacenter, values={"name": entry.name}
-                )
-
-    return Subsystem([], findings=findings)

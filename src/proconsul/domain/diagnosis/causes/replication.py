@@ -85,6 +85,17 @@ GROUP_NAME_TAKEN = PlainCause(
         " `proconsul config delete -kind datacenter-group -name {name}`"
     ),
 )
+GROUP_MEMBER_UNUSED = PlainCause(
+    "group-member-unused",
+    Component.REPLICATION,
+    Severity.WARNING,
+    "A group names a datacenter that contributes nothing: it is neither a member nor invited, or it is"
+    " a branch and the group has no `BranchServices`.",
+    investigate(
+        "correct `Datacenters` or set `BranchServices` in the entry, which"
+        " `proconsul config read -kind datacenter-group -name {name}` shows"
+    ),
+)
 KEYS_LAG = PlainCause(
     "keys-lag",
     Component.REPLICATION,
