@@ -72,13 +72,28 @@ def test_services_add_refuses_a_group_but_not_a_future_datacenter(federation: Fe
     assert "dc9 is not known here yet" in accepted.output
 
 
-def test_a_removal_lists_the_groups_that_name_the_datacenter(federation: Federation) -> None:
+def test_a_removal_lists_the_entries_that_name_the_datacenter(federation: Federation) -> None:
     s1 = federation["s1"]
     s1.put("/v1/config", group_entry(Datacenters=["dc1", "dc2"]))
     s1.put("/v1/config", group_entry(Name="everywhere"))
+    entries = [
+        {"Kind": "service-failover", "Name": "a", "Mode": "nearest", "Datacenters": ["dc2"]},
+        {"Kind": "service-failover", "Name": "b", "Mode": "nearest", "Separate": ["dc2"]},
+        {"Kind": "service-resolver", "Name": "c", "Failover": {"*": {"Datacenters": ["dc2"]}}},
+        {"Kind": "service-resolver", "Name": "d", "Redirect": {"Datacenter": "dc2"}},
+        {"Kind": "shared-keys", "Name": "k", "Prefix": "k/", "Datacenters": ["dc2"]},
+    ]
+    for entry in entries:
+        s1.put("/v1/config", entry)
     output = s1.run("federation remove -dry-run dc2")
-    rows = [line.split() for line in output.splitlines() if "datacenter-group" in line]
-    assert rows == [["datacenter-group", "eu", "Datacenters", "(all)"]]
+    assert [line.split()[:3] for line in output.splitlines() if "(all)" in line] == [
+        ["datacenter-group", "eu", "Datacenters"],
+        ["service-failover", "a", "Datacenters"],
+        ["service-failover", "b", "Separate"],
+        ["service-resolver", "c", "Failover"],
+        ["service-resolver", "d", "Redirect"],
+        ["shared-keys", "k", "Datacenters"],
+    ]
 
 
 def test_the_status_reports_a_member_that_is_neither_known_nor_invited(

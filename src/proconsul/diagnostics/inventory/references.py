@@ -11,16 +11,19 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.removal import Removal
-from proconsul.domain.mesh.config_entries.kinds import (
-    DATACENTER_GROUP,
-    SERVICE_RESOLVER,
-    ConfigEntry,
-    ServiceResolverConfigEntry,
-)
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, SERVICE_INTENTIONS, ConfigEntry
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
+
+_NAMING_KINDS = tuple(
+    kind
+    for kind, entry_type in ENTRY_TYPES.items()
+    if entry_type.named_datacenters is not ConfigEntry.named_datacenters
+    and kind != SERVICE_INTENTIONS
+)
+"""The kinds of entries that can name datacenters. Intentions are listed by source, with the legacy ones."""
 
 
 class Reference(GoStruct, frozen=True, order=True):
@@ -47,7 +50,7 @@ async def references_to(client: InventoryClient, target: str) -> list[Reference]
         return [
             *await _in_routes(client, datacenter, target),
             *await _in_intentions(client, datacenter, target),
-            *await _in_groups(client, datacenter, target),
+            *await _in_entries(client, datacenter, target),
             *await _in_acls(client, datacenter, target),
         ]
 
@@ -57,9 +60,6 @@ async def references_to(client: InventoryClient, target: str) -> list[Reference]
 
 async def _in_routes(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
     found: list[Reference] = []
-    entries = ConfigEntryQuery(datacenter=datacenter, kind=SERVICE_RESOLVER)
-    if resolvers := await client.optional("resolvers", methods.CONFIG_ENTRY_LIST, entries):
-        found += _in_resolvers(resolvers.entries, target)
     dump = ServiceDumpRequest(
         datacenter=datacenter, service_kind=CONNECT_PROXY, use_service_kind=True
     )
@@ -73,16 +73,6 @@ async def _in_routes(client: InventoryClient, datacenter: str, target: str) -> l
             if any(other.datacenter == target for other in query.service.failover.named)
         )
     return found
-
-
-def _in_resolvers(entries: Iterable[ConfigEntry], target: str) -> Iterator[Reference]:
-    for entry in entries:
-        if isinstance(entry, ServiceResolverConfigEntry):
-            if entry.redirect and entry.redirect.datacenter == target:
-                yield Reference(SERVICE_RESOLVER, entry.name, "Redirect")
-            rules = (entry.failover or {}).values()
-            if any(to.datacenter == target for rule in rules for to in rule.alternatives()):
-                yield Reference(SERVICE_RESOLVER, entry.name, "Failover")
 
 
 def _in_upstreams(
@@ -114,18 +104,29 @@ async def _in_intentions(client: InventoryClient, datacenter: str, target: str) 
     ]
 
 
-async def _in_groups(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
-    """Returns the groups that a successor would be a member of. A branch's copy is not trusted."""
-    if datacenter in client.branches:
-        return []
-    request = ConfigEntryQuery(datacenter=datacenter, kind=DATACENTER_GROUP)
-    if not (listed := await client.optional("groups", methods.CONFIG_ENTRY_LIST, request)):
-        return []
-    return [
-        Reference(DATACENTER_GROUP, entry.name, "Datacenters")
-        for entry in listed.entries or ()
-        if target in entry.named_datacenters()
-    ]
+async def _in_entries(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
+    """Returns the config entries that would apply to a successor. A branch's copy is not trusted.
+
+    Each kind takes one request, because a list of all kinds has only those of Consul 1.8. A server that
+    does not know a kind has no such entries, so its error is no gap.
+    """
+    found: list[Reference] = []
+    for kind in () if datacenter in client.branches else _NAMING_KINDS:
+        request = ConfigEntryQuery(datacenter=datacenter, kind=kind)
+        if listed := await client.optional(f"{kind} entries", methods.CONFIG_ENTRY_LIST, request):
+            for entry in listed.entries or ():
+                found += (Reference(kind, entry.name, field) for field in _fields(entry, target))
+    return found
+
+
+def _fields(entry: ConfigEntry, target: str) -> Iterator[str]:
+    """Yields the fields that name `target`. Each is tried alone, in an entry that is otherwise empty."""
+    if target in entry.named_datacenters():
+        for name, shown in zip(
+            entry.__struct_fields__, entry.__struct_encode_fields__, strict=True
+        ):
+            if target in type(entry)(**{name: getattr(entry, name)}).named_datacenters():
+                yield shown
 
 
 async def _in_acls(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
