@@ -13,6 +13,7 @@ from typing import TypeVar
 from proconsul.client.errors import AgentAbsentError
 from proconsul.domain import errors
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import IS_A_GROUP
 
 T = TypeVar("T")
 
@@ -82,6 +83,8 @@ class StartupRetry:
 
     def _awaited(self, error: BaseException) -> str | None:
         """Returns what to wait for, or None if the error is final."""
+        if IS_A_GROUP in str(error):
+            return None
         if isinstance(error, errors.AclNotFoundError):
             self._permissions_may_come = True
         elif self._permissions_may_come and isinstance(error, errors.PermissionDeniedError):

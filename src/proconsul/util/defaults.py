@@ -48,3 +48,7 @@ REMOVED_TUNNEL_WARNING = (
 )
 ADMIN_PORT_KEY = "x-proconsul-admin-port"
 """The gRPC header in which an Envoy reports the port of its admin interface."""
+DNS_LOOKUP_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})
+"""The labels that say what a name in DNS looks up."""
+IS_A_GROUP = "is a group of datacenters"
+"""Commands recognise by these words that a group was used in place of a datacenter."""

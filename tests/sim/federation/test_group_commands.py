@@ -104,3 +104,18 @@ def test_the_status_reports_a_member_that_is_neither_known_nor_invited(
     assert "the group eu names dc4, but no such datacenter" in s1.status().output
     federation.invite("dc4", "-branch")
     assert "group-member" not in s1.status().output
+
+
+def test_commands_that_need_a_datacenter_say_that_the_name_is_a_group(
+    federation: Federation,
+) -> None:
+    c1 = federation["c1"]
+    c1.put("/v1/config", group_entry())
+    assert b"eu is a group of datacenters" in c1.http("PUT", "/v1/session/create?dc=eu").body
+    for command in ("federation status eu", "status eu"):
+        result = c1.try_run(command)
+        assert not result
+        assert "eu is a group of datacenters" in result.output
+    result = c1.try_run("lock -datacenter eu jobs true")
+    assert "eu is a group of datacenters" in result.output
+    assert "Waiting for" not in result.output

@@ -72,6 +72,8 @@ def test_a_branch_learns_nothing_about_the_other_branches_of_a_group() -> None:
     ("fields", "problem"),
     [
         ({"name": "E.U", "datacenters": ["*"]}, "Name must look like"),
+        ({"name": "service", "datacenters": ["*"]}, "would not resolve in DNS"),
+        ({"name": "_eu", "datacenters": ["*"]}, "would not resolve in DNS"),
         ({}, "no members"),
         ({"datacenters": ["dc*"]}, "neither the name of a datacenter"),
         ({"all_branches": True}, "would contribute nothing"),

@@ -28,6 +28,7 @@ from proconsul.domain.diagnosis.site_report import (
 )
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import investigate, look_there
+from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
 from proconsul.federation.status.coverage import neighbours, report_timeout_s
 from proconsul.federation.status.health.outdated import outdated_site
 from proconsul.runtime.workers import compute
@@ -181,7 +182,8 @@ class SiteCollector:
         primary = context.config.identity.primary_datacenter
         visible = {context.datacenter} if context.is_branch else known
         if request.site and request.site not in visible:
-            raise NoPathToDatacenterError
+            is_group = context.groups.find(request.site)
+            raise not_a_datacenter(request.site) if is_group else NoPathToDatacenterError
         linked = neighbours(context.membership.roles.topology, context.datacenter, primary, visible)
         names = sorted({*linked, request.site} - {""})
         if request.follow:

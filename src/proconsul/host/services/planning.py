@@ -10,7 +10,7 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
-from proconsul.domain.mesh.config_entries.datacenter_group import IS_A_GROUP, USE_FAILOVER
+from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, name_ports, names, ports, sidecar
@@ -19,6 +19,7 @@ from proconsul.host.services.service_options import check_timeout
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.local_addresses import can_bind
 from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.defaults import IS_A_GROUP
 from proconsul.util.goduration import format_duration
 
 

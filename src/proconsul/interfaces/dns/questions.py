@@ -7,9 +7,9 @@ import binascii
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.util.defaults import DNS_LOOKUP_KINDS
 from proconsul.wire import dns
 
-_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})
 _QUALIFIERS = frozenset({"dc", "ns", "ap", "port", "peer"})
 """Labels that say what the label before them is, as in `web.service.grpc.port.dc2.dc`."""
 
@@ -68,7 +68,7 @@ def lookup_of(labels: dns.Name, qtype: int, datacenter: str) -> Lookup | None:
     """
     texts = [dns.label_text(label) for label in labels]
     for at in range(len(texts) - 1, -1, -1):
-        if texts[at] in _KINDS:
+        if texts[at] in DNS_LOOKUP_KINDS:
             return _of_kind(texts[at], texts[:at], texts[at + 1 :], datacenter)
         # In questions for SRV records, the word "service" may be missing.
         if qtype == dns.SRV and texts[at].startswith("_"):
@@ -86,7 +86,7 @@ def datacenter_above(labels: dns.Name, datacenter: str) -> str | None:
         del texts[0]
         if texts and texts[0] == "service":
             del texts[0]
-    elif (texts and texts[0] in _KINDS) or (texts and texts[0] in _QUALIFIERS):
+    elif (texts and texts[0] in DNS_LOOKUP_KINDS) or (texts and texts[0] in _QUALIFIERS):
         del texts[0]
     qualifiers = _qualifiers(texts)
     return None if qualifiers is None else qualifiers.get("dc", datacenter)

@@ -25,6 +25,7 @@ from proconsul.domain.kv.session import (
     SessionRequest,
     SessionSpecificRequest,
 )
+from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
@@ -72,14 +73,16 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, Any]) ->
 
     Every session needs a node of its datacenter. Here only the TTL tells if the owner is alive.
     """
+    query = ServiceSpecificRequest(service_name=CONSUL_SERVICE, **where)
+    found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, query)
+    if found.is_of_group:
+        raise not_a_datacenter(where["datacenter"])
     checks = {*(session.checks or ()), *(session.node_checks or ())} - {SERF_CHECK_ID}
     if checks or session.service_checks or not session.ttl:
         raise bad_request(
             f'A session in datacenter {where["datacenter"]!r} needs a "Node" that is registered '
             'there, or a "TTL" and no checks'
         )
-    query = ServiceSpecificRequest(service_name=CONSUL_SERVICE, **where)
-    found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, query)
     healthy = [
         row.node.node
         for row in found.nodes or ()

@@ -17,13 +17,12 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.mesh.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.members import is_chosen, member_problems, normal_names
+from proconsul.util.defaults import DNS_LOOKUP_KINDS, IS_A_GROUP
 
 DATACENTER_GROUP = "datacenter-group"
 NAMES_MAX = 1024
 """The limit for `Datacenters`, and for `BranchServices`."""
 SERVICE_CHARS_MAX = 256
-IS_A_GROUP = "is a group of datacenters"
-"""Commands recognise the error of `not_a_datacenter` by these words."""
 NAME_A_MEMBER = "name one of its members"
 USE_FAILOVER = f"{NAME_A_MEMBER}, or let calls fail over with a service-failover entry"
 
@@ -81,6 +80,8 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
     def problems(self) -> Iterator[str]:
         if not re.fullmatch(r"[a-z0-9_-]{1,63}", self.name):
             yield 'Name must look like that of a datacenter: up to 63 of a-z, 0-9, "-" and "_"'
+        if self.name in DNS_LOOKUP_KINDS or self.name.startswith("_"):
+            yield f"the name {self.name} would not resolve in DNS, which reserves it: choose another"
         yield from super().problems()
         services = self.branch_services or ()
         if not (self.datacenters or self.all_branches):

@@ -8,6 +8,7 @@ from proconsul.diagnostics.sites.exposition import expose_findings
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.diagnosis.site_report import FindingsRequest
 from proconsul.domain.errors import NoPathToDatacenterError, UnknownMethodError
+from proconsul.domain.mesh.config_entries.datacenter_group import NAME_A_MEMBER
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.json_body import report_as_rows
@@ -17,6 +18,7 @@ from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
 from proconsul.util.clock import parse_moment
+from proconsul.util.defaults import IS_A_GROUP
 from proconsul.util.printable import plain_name
 
 
@@ -30,7 +32,9 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     )
     try:
         report = await api.agent.rpc(methods.FEDERATION_FINDINGS, request)
-    except NoPathToDatacenterError:
+    except NoPathToDatacenterError as error:
+        if IS_A_GROUP in str(error):
+            raise refused(f"{request.site} {IS_A_GROUP}: {NAME_A_MEMBER}") from None
         raise refused(
             f"{api.config.datacenter} gets no findings of a site {plain_name(request.site)}:"
             " `proconsul catalog datacenters` lists the names, and a branch sees only itself"
