@@ -98,9 +98,9 @@ async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int
 
 def _delta(subject: Subject, old: list[Any], new: list[Any], index: int) -> Steps[Event]:
     def key(row: Any) -> Hashable:
-        if not subject.is_health:
-            return getattr(row, "name", row)
-        return row.node.datacenter if subject.is_of_group else "", row.node.node, row.service.id
+        if subject.is_health and subject.is_of_group:
+            return row.node.datacenter, row.node.node, row.service.id
+        return (row.node.node, row.service.id) if subject.is_health else getattr(row, "name", row)
 
     remaining = dict((yield from map_rows(old, lambda row: (key(row), row))))
     upserts = yield from filter_rows(new, lambda row: remaining.pop(key(row), None) != row)
