@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+from unittest import mock
+
 import pytest
 
+from proconsul.domain.errors import NoPathToDatacenterError
+from proconsul.federation.groups.follower import MemberLink
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.sim.federation.test_groups import WEB, WITH_BRANCHES, await_places, define
 from tests.support.simulation.federation import Federation
@@ -31,6 +36,25 @@ def test_watchers_at_a_client_outlast_a_restart_of_its_only_server(
         assert [response.body for _, response in watcher.responses if not response] == []
         assert [missing(response) for _, response in watcher.responses if missing(response)] == []
         await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc2/n2", "dc3/n1", within_s=5)
+
+
+def test_a_server_that_has_just_started_waits_for_its_route_to_a_member(
+    federation: Federation,
+) -> None:
+    define(federation)
+    s1 = federation["s1"]
+    read = MemberLink.read
+    errors = [NoPathToDatacenterError(), NoPathToDatacenterError()]
+
+    async def lack_route(link: MemberLink, *arguments: Any) -> Any:
+        if link.name == "dc2" and errors:
+            raise errors.pop()
+        return await read(link, *arguments)
+
+    s1.restart()
+    federation.until(lambda: s1.get("/v1/health/service/web?dc=dc2"))
+    with mock.patch.object(MemberLink, "read", lack_route):
+        assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
 
 
 def test_a_first_lookup_does_not_wait_for_a_member_that_is_known_to_be_unreachable(

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING
@@ -117,7 +118,11 @@ def _group_catalog(
         return not context.is_branch and router.server_set(member).has(Capability.VIEWS)
 
     routes = MemberRoutes(
-        cycles.call_as_client, has_channels, cluster.routes.outages, consensus.scope
+        cycles.call_as_client,
+        has_channels,
+        cluster.routes.outages,
+        consensus.scope,
+        asyncio.get_running_loop().time(),
     )
     return GroupCatalog(
         context,

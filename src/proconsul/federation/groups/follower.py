@@ -14,7 +14,13 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.subscriptions import ChannelRequest
-from proconsul.domain.errors import AccessDeniedError, DomainError, NoLeaderError
+from proconsul.domain.errors import (
+    AccessDeniedError,
+    DatacenterNotAvailableError,
+    DomainError,
+    NoLeaderError,
+    NoPathToDatacenterError,
+)
 from proconsul.federation.groups.rows import GroupSubject, MemberRows, member_rows
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
@@ -34,6 +40,8 @@ from proconsul.util.errors import ProconsulError
 
 FIRST_RESPONSE_S = 2.0
 """How long readers wait for a member's first response. It may need a new connection through two gateways."""
+STARTING_S = 15.0
+"""For this long after its start, a server that has no route to a member may still be about to find one."""
 HEARTBEAT_NS = 5 * 10**9
 """A heartbeat takes about 1 kB on the link. A silent member is noticed after two of them and a probe."""
 REDIAL_S = 0.5
@@ -58,6 +66,8 @@ class MemberRoutes(NamedTuple):
     """Returns True if this server may subscribe to views in a datacenter."""
     outages: Outages
     scope: TaskScope
+    started_at: float
+    """When the server started, on the event loop's clock."""
 
 
 class MemberLink:
@@ -86,6 +96,14 @@ class MemberLink:
     @property
     def is_branch(self) -> bool:
         return self._context.membership.roles.is_branch(self.name)
+
+    def awaits_route(self, error: Exception) -> bool:
+        """Returns True if the error may only mean that this server has not found the member again yet."""
+        return (
+            isinstance(error, NoPathToDatacenterError | DatacenterNotAvailableError)
+            and asyncio.get_running_loop().time() < self._routes.started_at + STARTING_S
+            and self.name in self._context.groups.datacenters()
+        )
 
     async def read(self, method: Method, request: Any) -> Any:
         """Returns the member's response. Raises `ProconsulError` and `TimeoutError`."""
@@ -232,6 +250,8 @@ class MemberFollower:
         self.last = rows
 
     def _fail(self, error: Exception, *, was_blocking: bool) -> None:
+        if self.is_loading and self.link.awaits_route(error):
+            return  # Readers wait for the next attempts, until `_time_out`.
         before = self.last, self.failure, self.lacks_leader
         self._timer.cancel()
         if isinstance(error, AccessDeniedError):
