@@ -115,9 +115,10 @@ class MeshDialer:
             self._probed.add(address)
         try:
             return await self._dial(route, address)
-        except StreamError:
-            if not await self._admission.wait(address):
-                raise
+        except StreamError as error:
+            failure = error
+        if not await self._admission.wait(address):
+            raise failure
         return await self._dial(route, address)
 
     async def _dial(self, route: DialRoute, address: Address) -> PushStream:
