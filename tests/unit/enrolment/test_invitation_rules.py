@@ -7,20 +7,22 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec import json
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
-from proconsul.domain.enrolment.machines import Site
+from proconsul.domain.enrolment.machines import Applicant, Machine, Site
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, TrustRequiredError
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import branch_grants, invitation_rules
 from proconsul.enrolment.admission import adds_branch, admitting_roles, check_trust
-from proconsul.enrolment.issuer import to_inviter
+from proconsul.enrolment.issuer import to_inviter, to_named_issuer
 from tests.support import trust_values
 from tests.support.trust_values import (
     NOW_NS,
@@ -195,3 +197,72 @@ def test_a_new_spoke_keeps_the_relays_or_gets_the_primary(
         ).topology.relays
         == expected
     )
+
+
+def test_a_machine_spends_one_use_even_if_the_record_lists_it_with_another_key() -> None:
+    use = Machine("web", ("client",), "first", ("10.0.0.1", 1), USER.enrolment_id, 0, ())
+    invitation = replace(INVITATION, uses=(use,))
+    assert invitation_rules.users_of(record(USER), invitation) == [("web", "first")]
+
+
+def test_a_change_of_roles_with_another_invitation_spends_no_use_of_this_one() -> None:
+    change = Revocation(Revoked.INVITATION, f"another/{OTHER.enrolment_id}")
+    assert not invitation_rules.users_of(record(OTHER, change), INVITATION)
+
+
+@pytest.mark.parametrize(
+    ("roles", "refusal"),
+    [
+        (Roles(), ""),
+        (Roles().with_branch("dc3"), "Helm chart"),
+        (Roles().with_reachability("dc3", 1, outbound_only=True, often_offline=False), "tunnels"),
+    ],
+)
+def test_only_a_kubernetes_cluster_can_be_neither_a_branch_nor_outbound_only(
+    roles: Roles, refusal: str
+) -> None:
+    invitation_rules.check_branch(roles, INVITATION, Applicant(), "")
+    with pytest.raises(EnrolmentRefusedError, match=refusal) if refusal else nullcontext():
+        invitation_rules.check_branch(roles, INVITATION, Applicant(cluster_token="secret"), "")
+
+
+@pytest.mark.parametrize("flag", ["outbound_only", "often_offline"])
+def test_an_invitation_declares_a_site_and_a_later_one_does_not_take_that_back(flag: str) -> None:
+    roles = admitting_roles(record(), InviteRequest(target="new", **{flag: True}), "dc1", 1)
+    assert getattr(roles, flag) == {"new"}
+    assert admitting_roles(record(roles), InviteRequest(target="new"), "dc1", 2) == roles
+
+
+def test_an_invitation_for_a_full_member_readmits_a_removed_branch_as_one() -> None:
+    removed = record(WITH_SHOP.with_removal("shop", removed=True))
+    roles = admitting_roles(removed, InviteRequest(target="shop", full=True), "dc1", 1)
+    assert roles.admits("shop", 1)
+    assert not roles.is_branch("shop")
+
+
+def test_the_refusal_of_a_misspelt_branch_suggests_its_name() -> None:
+    with pytest.raises(TrustRequiredError, match="Did you mean shop"):
+        check_trust(
+            record(WITH_SHOP), InviteRequest(target="shp"), Site("shp", (), (), (), (), False)
+        )
+
+
+def test_the_names_of_branches_may_fill_their_space_exactly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    granted = WITH_SHOP.with_branch_name("shop", "till", granted=True)
+    monkeypatch.setattr(branch_grants, "NAMES_BYTES_MAX", len(json.encode(granted.branch_names)))
+    request = GrantRequest(target="shop", services=("till",))
+    assert branch_grants.changed_roles(WITH_SHOP, request, "dc1") == granted
+    with pytest.raises(DomainError, match="too many names"):
+        branch_grants.changed_roles(granted, replace(request, services=("web",)), "dc1")
+
+
+@pytest.mark.parametrize(("named", "routed_to"), [("", "dc1"), ("dc2", "dc1"), ("shop", "shop")])
+def test_a_request_about_invitations_goes_to_the_primary_unless_it_names_another_site(
+    named: str, routed_to: str
+) -> None:
+    identity = SimpleNamespace(datacenter="dc2", primary_datacenter="dc1")
+    config = SimpleNamespace(identity=identity)
+    context: Any = SimpleNamespace(is_branch=False, datacenter="dc2", config=config)
+    assert to_named_issuer(context, DCSpecificRequest(datacenter=named)).datacenter == routed_to

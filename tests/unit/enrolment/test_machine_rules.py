@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest, service_kind
-from proconsul.domain.enrolment.machines import AGENT, GATEWAY, REPLICATION
+from proconsul.domain.enrolment.invitations import Invitation
+from proconsul.domain.enrolment.machines import AGENT, GATEWAY, REPLICATION, Machine
 from proconsul.domain.enrolment.token_claims import TOKENS_MAX, HeldToken
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError, GrantRefusedError
 from proconsul.domain.federation.membership import Membership, Row
@@ -21,12 +24,16 @@ from proconsul.domain.federation.membership_rows import (
     Revocation,
     Revoked,
 )
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.enrolment import grants, provisioning, roles
 from proconsul.enrolment.agent_ca import listing, readmission
 from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_proofs import AgentCertificate
+from proconsul.rpc.table import Call
+from proconsul.util.refusal import Refusal
+from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
     POLICY,
     READMITTED,
@@ -220,3 +227,56 @@ def test_a_name_can_be_withdrawn_although_merged_grants_exceed_the_limit() -> No
 def test_a_reserved_or_malformed_name_is_never_granted(name: str) -> None:
     with pytest.raises(GrantRefusedError, match="the service name"):
         grants.grant_updates(TokenLedger(record()), WEB, [name], is_active=True, now_s=0)
+
+
+def test_a_name_is_taken_for_a_branch_only_if_that_exists_and_no_machine_has_it() -> None:
+    request = GrantRequest(target="dc3", node="web", services=("api",))
+    branch = Roles().with_branch("web")
+    assert grants.select_machines(record(branch, WEB), request) == [WEB]
+    with pytest.raises(GrantRefusedError, match="web is a branch"):
+        grants.select_machines(record(branch), request)
+    with pytest.raises(GrantRefusedError, match="no machine"):
+        grants.select_machines(record(), request)
+
+
+@pytest.mark.parametrize("withdraw", [False, True])
+async def test_only_a_withdrawal_warns_of_servers_that_would_ignore_it(
+    withdraw: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    leader = await leader_with(WEB, GRANT)
+    leader.replicas.refusal_anywhere = lambda _needed, consequence: (
+        Refusal("s2 is older") if "withdrawn" in consequence else None
+    )
+    request = GrantRequest(target="dc3", node="web", services=("api",), withdraw=withdraw)
+    await grants.change(leader, request, Call(AllowAll(), None))
+    assert ("s2 is older" in caplog.text) == withdraw
+
+
+@pytest.mark.parametrize(
+    ("known", "granted"), [([WEB], ["api"]), ([], []), ([WEB, replace(GRANT, changes=2)], [])]
+)
+async def test_a_join_grants_the_invitations_names_to_a_listed_machine_but_undoes_no_withdrawal(
+    known: list[Row], granted: list[str]
+) -> None:
+    leader = await leader_with(*known)
+    invitation = Invitation("hash", "dc3", ("client",), 1, 0, 0, (), 0, services=("api",))
+    planned = Machine("web", WEB.roles, WEB.key_id, ("10.0.0.1", 1), WEB.enrolment_id, 0, ())
+    await grants.redeem(leader, invitation, planned)
+    assert leader.membership.current.granted().get(WEB.enrolment_id, []) == granted
+
+
+@pytest.mark.parametrize(
+    ("changing", "new_roles", "is_freed"),
+    [
+        (SERVER, ("client",), True),
+        (SERVER, ("server", "gateway"), False),
+        (WEB, ("gateway",), False),
+    ],
+)
+async def test_only_a_server_that_stops_being_one_gives_up_its_vote(
+    changing: ListedMachine, new_roles: tuple[str, ...], is_freed: bool
+) -> None:
+    leader = await leader_with()
+    leader.call = mock.AsyncMock(return_value="")
+    await roles.free_vote(leader, changing, new_roles)
+    assert leader.call.await_count == is_freed

@@ -4,28 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.enrolment import token_claims
-from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.enrolment.grants import Grant, GrantRequest
 from proconsul.domain.enrolment.token_claims import HeldToken, LostTokens, TokenClaim
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.federation.cluster_tokens import DESCRIPTION_PREFIX
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_hash, token_row
 from proconsul.domain.log.messages import MessageType
-from proconsul.enrolment import tokens
+from proconsul.enrolment import service_settings, tokens
 from proconsul.enrolment.client import enrol
 from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
+from proconsul.rpc.table import Call
 from proconsul.server.acl import machine_tokens
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
@@ -217,3 +221,91 @@ async def test_a_servers_watch_goes_to_the_primary_unless_it_names_a_datacenter(
         claims.TokenClaims(await leader_with(), asyncio.Lock()).to_tokens(watch).datacenter
         == routed_to
     )
+
+
+@pytest.mark.parametrize(
+    ("kind", "replicates", "routed_to"),
+    [("dns", True, ""), ("dns", False, "dc1"), ("replication", True, "dc1")],
+)
+async def test_a_watch_stays_local_only_for_a_client_whose_datacenter_replicates_tokens(
+    kind: str, replicates: bool, routed_to: str
+) -> None:
+    endpoints = claims.TokenClaims(
+        await leader_with(enable_token_replication=replicates), asyncio.Lock()
+    )
+    watch = token_claims.TokenWatch(held=(HeldToken(kind, SECRET),))
+    assert endpoints.to_tokens(watch).datacenter == routed_to
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_stored", "is_revoked", "is_missing"),
+    [
+        ("dns", True, False, False),
+        ("dns", False, False, True),
+        ("dns", True, True, True),
+        ("service:db", False, False, True),
+        ("service:db", False, True, False),
+    ],
+)
+async def test_a_token_is_missing_if_it_is_lost_or_if_it_is_revoked_and_can_be_replaced(
+    kind: str, is_stored: bool, is_revoked: bool, is_missing: bool
+) -> None:
+    row = token_row(WEB, kind, SECRET, "")
+    leader = await leader_with(WEB, row)
+    await tokens.create_tokens(leader, {SECRET: row} if is_stored else {})
+    if is_revoked:
+        await leader.membership.commit(Revocation(Revoked.TOKEN, row.id))
+    watch = token_claims.TokenWatch(held=(HeldToken(kind, SECRET),))
+    missing = await claims.TokenClaims(leader, asyncio.Lock()).missing(
+        watch, Call(AllowAll(), None)
+    )
+    assert missing.kinds == (kind,) * is_missing
+
+
+@pytest.mark.parametrize(("roles", "changes"), [(Roles(), 0), (Roles().with_branch("dc1"), 3)])
+def test_only_a_branch_notes_the_grant_under_which_it_issues_a_token(
+    roles: Roles, changes: int
+) -> None:
+    ledger = TokenLedger(Membership.of(roles, WEB, Grant(WEB.enrolment_id, "db", 3)), "dc1")
+    held = HeldToken("service:db", SECRET, is_own=True)
+    assert claims.claimable_token(ledger, WEB, held, None, is_usable=True).grant_changes == changes
+
+
+async def test_only_a_granted_name_is_looked_up_and_only_with_its_token_are_settings_applied(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = await client(cluster)
+    await cluster.first.call(
+        methods.MACHINES_GRANT, GrantRequest(ROOT, target="dc1", node="web", services=("db",))
+    )
+    for name, secret, is_looked_up, is_applied in (
+        ("api", SECRET, False, False),
+        ("db", "weak", True, False),
+        ("db", SECRET, True, True),
+    ):
+        monkeypatch.setattr(service_settings, "find_instances", find := mock.AsyncMock())
+        monkeypatch.setattr(service_settings, "apply", apply := mock.AsyncMock())
+        held = HeldToken(f"service:{name}", secret, is_own=True), HeldToken("gateway", "")
+        claim = TokenClaim(held=held, service=token_claims.ServiceSettings(name))
+        result = await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, sign_claim(claim, *own))
+        assert (find.called, apply.called) == (is_looked_up, is_applied)
+        assert result.ungranted == (() if is_looked_up else (name,))
+
+
+async def test_a_revoked_token_or_any_lost_one_of_an_older_builds_machine_is_to_be_replaced(
+    cluster: Cluster,
+) -> None:
+    own = await client(cluster)
+    membership = cluster.first.context.membership
+
+    async def refused(secret: str, *, is_own: bool, retired: tuple[str, ...] = ()) -> bool:
+        claim = TokenClaim(held=(HeldToken("dns", secret, is_own),), retired=retired)
+        result = await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, sign_claim(claim, *own))
+        return bool(result.refused)
+
+    assert not await refused(SECRET, is_own=True)
+    assert await refused(SECRET, is_own=False, retired=(token_hash(SECRET),))
+    assert not await refused("unlisted", is_own=False)
+    (row,) = membership.current.members("dc1", "web")
+    await membership.commit(replace(row, enrolled_s=row.enrolled_s + 1, signer="", signature=""))
+    assert await refused("unlisted", is_own=False)
