@@ -35,6 +35,7 @@ from proconsul.federation.membership.authority import (
     check_server_name,
     proven_updates,
 )
+from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import sign_listing, sign_own_row
@@ -255,3 +256,33 @@ def test_a_branch_exchanges_its_whole_record_only_with_its_own_servers(
     context = SimpleNamespace(is_branch=True, datacenter="shop", config=config)
     parts = mock.Mock(_context=context, **{"_membership.branch_of.return_value": ""})
     assert gate.ExchangeGate.viewer(parts, PeerInfo(("10.0.0.1", 1), (name,))) == viewer
+
+
+def test_a_secondary_reports_a_server_together_with_its_generation() -> None:
+    updates = Membership.of(OWN, GENERATION)
+    assert authorized_updates(record(), POLICY, "dc3", updates) == updates
+
+
+@pytest.mark.parametrize("datacenter", ["shop", "dc1"])
+def test_a_branch_passes_on_signed_machines_of_itself_and_of_full_members(datacenter: str) -> None:
+    updates = Membership.of(sign_listing(PRIMARY_SIGNER, machine("s", datacenter)))
+    known = record(Roles().with_branch("shop"))
+    assert signed_updates(known, "shop", updates, {"dc1"}).machines == updates.machines
+
+
+SHOP_SIGNED = sign_listing(SECONDARY_SIGNER, replace(OWN, datacenter="shop"))
+
+
+@pytest.mark.parametrize(
+    ("is_endorsed", "key_id", "is_proved"),
+    [(True, OWN.key_id, True), (True, "other", False), (False, OWN.key_id, False)],
+)
+def test_a_branch_proves_a_promotion_only_with_its_own_row_and_an_endorsement(
+    is_endorsed: bool, key_id: str, is_proved: bool
+) -> None:
+    endorsement = Endorsement(TRUST, rows=Membership(PROMOTED).encode())
+    shown = [sign_listing(SECONDARY_SIGNER, endorsement)] if is_endorsed else []
+    greeting = replace(hello(SHOP_SIGNED, PROMOTED, *shown), datacenter="shop")
+    known = record(Roles().with_branch("shop"))
+    updates = proven_updates(known, POLICY, replace(PEER, key_id=key_id), greeting)
+    assert (updates.roles.latest == PROMOTED.latest) == is_proved

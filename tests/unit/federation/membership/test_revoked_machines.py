@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.enrolment.agent_ca import Readmission
 from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
@@ -33,6 +34,7 @@ from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable
+from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.listed_machines import leader_with
@@ -282,3 +284,65 @@ async def test_the_last_gateway_is_kept_even_before_it_has_been_published() -> N
 @pytest.mark.parametrize("roles", [Roles(), Roles().with_branch("dc3")])
 def test_only_a_branchs_machine_may_be_unknown_to_the_server_that_readmits_us(roles: Roles) -> None:
     assert _is_self_reported(record(roles), machine("planted")) == roles.is_branch("dc3")
+
+
+async def test_all_present_holders_of_a_name_are_revoked() -> None:
+    leader = await leader_with(WEB, replace(WEB, key_id="new", enrolment_id="new", enrolled_s=1))
+    await Revoker(leader).revoke("web")
+    assert not leader.membership.refresh().members()
+
+
+async def test_the_earlier_holder_of_a_gateways_name_is_revoked_without_force() -> None:
+    earlier = machine("g1", "dc1", "gateway")
+    latest = replace(earlier, key_id="new", enrolment_id="new", enrolled_s=1)
+    leader = await leader_with(earlier, latest)
+    await Revoker(leader).revoke("g1", key=earlier.key_id)
+    assert leader.membership.refresh().members() == [latest]
+
+
+async def test_the_last_gateway_is_revoked_with_force() -> None:
+    leader = await leader_with(machine("g1", "dc1", "gateway"))
+    assert not (await Revoker(leader).revoke("g1", force=True)).refusal
+
+
+async def test_another_gateway_counts_even_if_only_the_record_has_it_and_it_has_no_checks() -> None:
+    instance = c.CheckServiceNode(c.Node(node="g2"), c.NodeService())
+    row = Datacenter("dc3", gateways=encode(states.FederationState("dc3", [instance])))
+    leader = await leader_with(row, *(machine(name, role="gateway") for name in ("g1", "g2")))
+    revoker = Revoker(leader)
+    revoker.resolver.resolve_in.return_value = AllowAll()
+    assert not (await revoker.revoke("g1", target="dc3")).refusal
+
+
+@pytest.mark.parametrize(
+    ("servers", "error", "reason"),
+    [
+        ("ab", ProconsulError("no route"), "(no route)"),
+        ("ab", TimeoutError(), "(timeout)"),
+        ("abc", TimeoutError(), ""),
+    ],
+)
+async def test_an_unreachable_datacenter_loses_a_server_only_if_it_has_three(
+    servers: str, error: Exception, reason: str
+) -> None:
+    leader = await leader_with(*map(machine, servers))
+    leader.call = mock.AsyncMock(side_effect=error)
+    revoker = Revoker(leader)
+    revoker.resolver.resolve_in.return_value = AllowAll()
+    refusal = (await revoker.revoke("a", target="dc3")).refusal
+    assert reason in refusal if reason else not refusal
+
+
+@pytest.mark.parametrize("done", [revocation(WEB), Revocation(Revoked.KEY, WEB.key_id)])
+async def test_a_repeated_revocation_completes_one_that_was_interrupted(done: Revocation) -> None:
+    leader = await leader_with(WEB, done)
+    await Revoker(leader).revoke("web")
+    assert leader.membership.current.revocation(Revoked.KEY, WEB.key_id)
+    assert leader.membership.current.revocation(Revoked.MACHINE, WEB.enrolment_id)
+
+
+async def test_an_often_offline_site_is_reported_apart_from_those_that_should_respond() -> None:
+    roles = Roles().with_reachability("ship", 1, outbound_only=False, often_offline=True)
+    leader = await leader_with(roles, WEB, machine("s3"), machine("s4", "ship"))
+    report = await Revoker(leader).revoke("web")
+    assert (list(report.unconfirmed), report.offline) == (["dc3"], ("ship",))

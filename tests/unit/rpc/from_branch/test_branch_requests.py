@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -176,3 +176,14 @@ def test_even_with_our_servers_name_a_branch_speaks_for_no_other_and_a_mark_need
     limits = BranchLimits(Metrics(), sender.dns_names[0], lambda _: branch)
     with pytest.raises(PermissionDeniedError, match="speak for a branch"):
         limits.sender(f"KVS.Get{BRANCH_SEPARATOR}{marked}", sender)
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+async def test_a_request_may_have_exactly_the_declared_size(excess: int) -> None:
+    body = encode(DCSpecificRequest(datacenter="dc1"))
+    method = replace(READ, branch=BranchAccess("", request_bytes_max=len(body) - excess))
+    quotas = BranchQuotas("shop7", lambda: 0.0)
+    with pytest.raises(PermissionDeniedError, match="send over") if excess else nullcontext():
+        await BranchLimits(Metrics()).admit(
+            quotas, method, body, AsyncMock(return_value=[]), check=lambda: None
+        )

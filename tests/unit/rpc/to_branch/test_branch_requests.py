@@ -10,7 +10,8 @@ import msgpack
 import pytest
 from msgspec.structs import replace
 
-from proconsul.domain.acl.requests import ACLTokenSetRequest
+from proconsul.domain.acl.legacy import ACL
+from proconsul.domain.acl.requests import ACLRequest, ACLTokenGetRequest, ACLTokenSetRequest
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
@@ -19,7 +20,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.to_branch.link import BranchLink
-from proconsul.rpc.to_branch.requests import TokenTranslation
+from proconsul.rpc.to_branch.requests import TokenTranslation, translated
 from tests.support.filled_structs import filled
 
 SECRET = "real-secret"
@@ -95,3 +96,20 @@ async def test_an_unknown_method_is_not_sent() -> None:
 async def test_the_new_secret_of_a_local_token_is_sent() -> None:
     request = ACLTokenSetRequest(acl_token=ACLToken(secret_id="for-the-shop", local=True))
     assert b"for-the-shop" in await _sent("ACL.TokenSet", encode(request))
+
+
+def test_a_request_from_a_branch_to_a_full_member_keeps_its_other_credentials() -> None:
+    request = ACLTokenSetRequest(token=SECRET, acl_token=ACLToken(secret_id=SECRET))
+    sent = translated(request, TO_BRANCH._replace(branch=""))
+    assert sent == replace(request, token="derived")
+
+
+@pytest.mark.parametrize(("id_type", "sent"), [("secret", "derived"), ("accessor", "id")])
+def test_a_token_that_is_read_by_its_secret_is_translated(id_type: str, sent: str) -> None:
+    request = ACLTokenGetRequest(token_id="id", token_id_type=id_type)
+    assert translated(request, TO_BRANCH).token_id == sent
+
+
+def test_a_legacy_token_within_a_request_is_refused_rather_than_replaced() -> None:
+    with pytest.raises(PermissionDeniedError, match="could use the id"):
+        translated(ACLRequest(acl=ACL(id=SECRET)), TO_BRANCH)
