@@ -100,3 +100,9 @@ def test_only_a_full_member_that_had_the_originals_keeps_a_suspended_prefix(
         bool(list(originals.Originals._shares_of(primary, "dc2", known, is_branch=is_branch)))
         == is_kept
     )
+
+
+def test_a_diverged_copy_is_not_overwritten_under_a_prefix_that_replaces_a_promoted_one() -> None:
+    changes = TreeChanges(SharedPrefix("app/", "new", replaces_promoted=True), overwrites=True)
+    obstacles = KeyObstacles({"app/a/key"}, set(), [])
+    assert not may_overwrite(changes, obstacles, [SharedPrefix("app/a/", "earlier")])
