@@ -14,7 +14,12 @@ from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
 from proconsul.domain.enrolment.machines import Applicant, Machine, Site
-from proconsul.domain.errors import DomainError, EnrolmentRefusedError, TrustRequiredError
+from proconsul.domain.errors import (
+    DomainError,
+    EnrolmentRefusedError,
+    PermissionDeniedError,
+    TrustRequiredError,
+)
 from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.roles import Roles
@@ -22,7 +27,7 @@ from proconsul.domain.federation.topology import Topology
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import branch_grants, invitation_rules
 from proconsul.enrolment.admission import adds_branch, admitting_roles, check_trust
-from proconsul.enrolment.issuer import to_inviter, to_named_issuer
+from proconsul.enrolment.issuer import check_target, to_inviter, to_named_issuer
 from tests.support import trust_values
 from tests.support.trust_values import (
     NOW_NS,
@@ -266,3 +271,11 @@ def test_a_request_about_invitations_goes_to_the_primary_unless_it_names_another
     config = SimpleNamespace(identity=identity)
     context: Any = SimpleNamespace(is_branch=False, datacenter="dc2", config=config)
     assert to_named_issuer(context, DCSpecificRequest(datacenter=named)).datacenter == routed_to
+
+
+def test_a_branch_manages_only_its_own_machines() -> None:
+    config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
+    context: Any = SimpleNamespace(is_branch=True, datacenter="shop", config=config)
+    check_target(context, "shop")
+    with pytest.raises(PermissionDeniedError, match="only its own machines"):
+        check_target(context, "dc1")

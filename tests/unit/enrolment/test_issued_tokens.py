@@ -200,3 +200,17 @@ async def test_the_token_of_a_revoked_machine_does_not_return_as_that_of_a_clust
     leader = await leader_with(WEB, ROW, revocation(WEB))
     await tokens.create_cluster_token(leader, "dc2", SECRET)
     assert not stored(leader)
+
+
+async def test_a_branch_does_not_bring_back_a_token_that_is_deleted_while_it_lists_it() -> None:
+    leader = await branch_with(WEB)
+    await write_unlisted(leader)
+    commit = leader.membership.commit
+
+    async def commit_after_deletion(*rows: Row) -> None:
+        await leader.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest([ID]))
+        await commit(*rows)
+
+    leader.membership.commit = commit_after_deletion
+    await tokens.reconcile(leader)
+    assert not stored(leader)

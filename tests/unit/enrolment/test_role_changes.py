@@ -31,15 +31,17 @@ async def redeem(cluster: Cluster, secret: str, request: Applicant, *signer: str
 
 
 async def test_a_machine_changes_only_its_own_roles_and_may_repeat_that(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(roles, "free_vote", free_vote := mock.AsyncMock())
     key = new_key()
     line = await cluster.invite("dc1", "client")
-    own = await redeem(cluster, line.secret, applicant("web", key=key)), key
+    for _ in range(2):  # It may have lost the first response.
+        own = await redeem(cluster, line.secret, applicant("web", key=key)), key
     secret = (await cluster.invite("dc1", "gateway")).secret
     with pytest.raises(EnrolmentRefusedError, match="only its own roles"):
         await redeem(cluster, secret, applicant("other", "gateway"), *own)
+    assert "only its own roles" in caplog.text
     for _ in range(2):
         await redeem(cluster, secret, applicant("web", "gateway", key), *own)
     (row,) = cluster.first.context.membership.current.members("dc1", "web")

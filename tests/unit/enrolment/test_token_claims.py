@@ -309,3 +309,16 @@ async def test_a_revoked_token_or_any_lost_one_of_an_older_builds_machine_is_to_
     (row,) = membership.current.members("dc1", "web")
     await membership.commit(replace(row, enrolled_s=row.enrolled_s + 1, signer="", signature=""))
     assert await refused("unlisted", is_own=False)
+
+
+async def test_retiring_a_services_token_again_deletes_no_protocol(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service_settings, "delete_unused_protocol", delete := mock.AsyncMock())
+    claim = sign_claim(TokenClaim(retired=(token_hash(SECRET),)), *await client(cluster))
+    membership = cluster.first.context.membership
+    (row,) = membership.current.members("dc1", "web")
+    await membership.commit(token_row(row, "service:db", SECRET, ""))
+    for _ in range(2):
+        await cluster.first.call(methods.MACHINES_CLAIM_TOKENS, claim)
+    assert delete.await_count == 1

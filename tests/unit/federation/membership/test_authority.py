@@ -286,3 +286,8 @@ def test_a_branch_proves_a_promotion_only_with_its_own_row_and_an_endorsement(
     known = record(Roles().with_branch("shop"))
     updates = proven_updates(known, POLICY, replace(PEER, key_id=key_id), greeting)
     assert (updates.roles.latest == PROMOTED.latest) == is_proved
+
+
+def test_the_generation_of_a_listed_full_member_is_passed_on() -> None:
+    updates = Membership.of(GENERATION)
+    assert signed_updates(record(OWN), "shop", updates, {"dc1"}) == updates

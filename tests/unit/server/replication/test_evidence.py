@@ -84,3 +84,11 @@ async def test_the_nil_lists_of_consul_grant_nothing(emptied: Any, field: str) -
 
     with pytest.raises(PermissionDeniedError):
         await require_read_all(read, "dc1", secret, "service")
+
+
+@pytest.mark.parametrize(("created_ns", "is_same"), [(1, True), (2, False)])
+def test_between_datacenters_with_acls_only_the_time_of_their_creation_counts(
+    created_ns: int, is_same: bool
+) -> None:
+    ours = Fingerprint("id", acls_created_ns=1)
+    assert ours.is_same_federation(replace(ours, acls_created_ns=created_ns)) == is_same
