@@ -103,3 +103,14 @@ def test_a_peer_is_confined_only_if_it_belongs_to_another_branch(
 ) -> None:
     record = m.Membership.of(UNLISTED_KEYS, WEB, Roles().with_branch(confined))
     assert PeerAdmission(record, identity("s1", datacenter=at)).branch_of(peer) == branch
+
+
+@pytest.mark.parametrize(
+    ("role", "as_server", "is_excluded"),
+    [("client", False, False), ("client", True, True), ("server", True, False)],
+)
+def test_the_name_of_a_client_is_excluded_only_as_a_server(
+    role: str, as_server: bool, is_excluded: bool
+) -> None:
+    admission = PeerAdmission(m.Membership.of(replace(WEB, roles=(role,))), identity("s1"))
+    assert admission.is_excluded("dc2", "web", as_server=as_server) == is_excluded

@@ -10,6 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
+from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation import branch_rows
 from proconsul.domain.federation.branch_rows import endorsed_rows, reported_by
@@ -464,3 +465,88 @@ def test_the_primary_endorses_neither_the_revocations_of_tokens_nor_those_of_bra
     retired = replace(revocation(VICTIM), reason=RETIRED)
     others = Revocation(Revoked.TOKEN, TOKEN.id), revocation(OWN).scoped("dc3@0:")
     assert list(endorsed_rows(Membership.of(retired, *others)).revocations.values()) == [retired]
+
+
+def _reported(known: Membership, *rows: Row) -> list[Row]:
+    return list(reported_by(known, "dc3", Membership.of(*rows), is_primary=True))
+
+
+def test_the_primary_endorses_the_latest_tombstones_that_fit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    old, new = (TombstoneBatch("dc1", 0, (), at_s) for at_s in (1, 2))
+    monkeypatch.setattr(branch_rows, "ENDORSED_TOMBSTONE_BYTES_MAX", new.size)
+    assert list(endorsed_rows(record(old, new)).tombstones.values()) == [new]
+
+
+@pytest.mark.parametrize(
+    ("version", "signature", "is_accepted"),
+    [(3, "a", True), (3, "ab", False), (2, "a", False), (1, "a", False)],
+)
+def test_a_later_declaration_replaces_the_known_one_within_the_quota(
+    version: int, signature: str, is_accepted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known = Declarations("dc3", OWN.node, OWN.key_id, 2, signature="a")
+    monkeypatch.setattr(branch_rows, "DECLARATIONS_BYTES_MAX", known.size)
+    offered = replace(known, version=version, signature=signature)
+    assert bool(_reported(record(MARK, OWN, known), offered)) == is_accepted
+
+
+@pytest.mark.parametrize(
+    "row", [TombstoneBatch("dc3", 0, ()), Revocation(Revoked.MACHINE, OWN.enrolment_id, 0, PRUNED)]
+)
+def test_a_branch_prunes_once_and_only_until_it_has_reached_its_limit_of_servers(
+    row: Row, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (accepted,) = _reported(CENTRE, row)
+    assert not _reported(CENTRE.merged(Membership.of(accepted)), row)
+    monkeypatch.setattr(branch_rows, "PRUNED_SERVERS_MAX", 0)
+    assert not _reported(CENTRE, row)
+
+
+@pytest.mark.parametrize("place", [{"datacenter": "dc4"}, {"root_id": "retired"}])
+def test_the_quota_of_signers_counts_for_each_branch_and_root(place: dict[str, str]) -> None:
+    held = (replace(SIGNER, key_id=f"key-{at}", **place) for at in range(branch_rows.SIGNERS_MAX))
+    assert branch_rows.accepts_signer(TRUST.with_signers(*held), MARK, SIGNER)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "is_superseded"),
+    [(MARK, True), (replace(MARK, removals={"dc3": 2}), False)],
+    ids=["branch", "former branch"],
+)
+def test_only_the_signers_of_a_branch_end_with_the_return_of_its_name(
+    earlier: Roles, is_superseded: bool
+) -> None:
+    found = branch_rows.superseded_signers(record(earlier), replace(MARK, removals={"dc3": 4}))
+    assert [(row.datacenter, row.revoked) for row in found.trust.signers] == [
+        ("dc3", True)
+    ] * is_superseded
+
+
+def test_the_successor_of_a_branch_may_list_a_key_of_its_predecessor() -> None:
+    successor = replace(MARK, removals={"dc3": 2}).with_branch("dc3")
+    again = replace(OWN, incarnation=1, enrolment_id="other", enrolled_s=9)
+    assert _reported(record(successor, OWN), again) == [again]
+
+
+@pytest.mark.parametrize(("at_s", "is_accepted"), [(4, True), (5, False), (6, False)])
+def test_an_earlier_revocation_replaces_the_known_one_even_at_the_quota(
+    at_s: int, is_accepted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known = _after(CENTRE, replace(revocation(OWN), at_s=5))
+    monkeypatch.setattr(branch_rows, "SCOPED_ROWS_MAX", 1)
+    assert bool(_reported(known, replace(revocation(OWN), at_s=at_s))) == is_accepted
+    assert not _reported(known, Revocation(Revoked.KEY, OWN.key_id))
+
+
+def test_a_branch_reports_changes_of_roles_up_to_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(branch_rows, "ROLE_CHANGES_MAX", 2)
+    changes = (Revocation(Revoked.INVITATION, f"{name}/{OWN.enrolment_id}") for name in "abc")
+    assert len(_reported(CENTRE, *changes)) == 2
+
+
+def test_a_server_of_a_branch_becomes_a_client_with_a_recorded_change_of_roles() -> None:
+    known = _after(CENTRE, Revocation(Revoked.INVITATION, f"invitation/{OWN.enrolment_id}"))
+    client = replace(OWN, roles=("client",), enrolled_s=9)
+    assert _reported(known, client) == [client]

@@ -14,15 +14,18 @@ from proconsul.cluster.client_view import client_view
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import Release
 from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.federation import branch_rows
+from proconsul.domain.federation import branch_rows, pruning
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.exclusions import (
     marker_of,
+    pruned_services,
     revoked_machines,
     service_revocations,
     services_by_enrolment,
+    sparing,
 )
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership, Row
 from proconsul.domain.federation.membership_rows import (
@@ -39,7 +42,7 @@ from proconsul.domain.federation.pruning import (
     tombstones_for,
 )
 from proconsul.domain.federation.roles import Roles
-from proconsul.domain.federation.token_ledger import token_row
+from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
@@ -321,3 +324,76 @@ def test_a_machine_is_revoked_only_together_with_its_key() -> None:
 
 def test_a_spent_invitation_names_no_service() -> None:
     assert not services_by_enrolment(Membership.of(Revocation(Revoked.INVITATION, "invitation/e1")))
+
+
+@pytest.mark.parametrize(
+    ("later", "is_revoked", "is_pruned"), [(6, False, False), (7, False, True), (8, True, True)]
+)
+def test_a_former_server_is_pruned_once_another_row_proves_the_latest_generation(
+    later: int, is_revoked: bool, is_pruned: bool
+) -> None:
+    other = replace(SERVER, node="s3", key_id="k9", enrolment_id="e9")
+    record = Membership.of(
+        *BASE,
+        *_revoked(SERVER)[::2],
+        *(_revoked(other)[::2] if is_revoked else [other]),
+        Generation("dc1", "s2", "k2", Lineage("", 7)),
+        Generation("dc1", "s3", "k9", Lineage("", later)),
+    )
+    assert (SERVER in prunable(record, HUB)) == is_pruned
+
+
+def test_a_machine_whose_enrolment_was_pruned_is_not_counted_as_revoked_again() -> None:
+    record = Membership.of(*BASE, *_revoked(CLIENT), _batch("dc1", CLIENT.enrolment_id))
+    assert record.machines
+    assert not revoked_machines(record)
+
+
+@pytest.mark.parametrize("is_spared", [False, True])
+def test_the_services_of_a_machine_without_a_row_count_unless_it_was_spared(
+    is_spared: bool,
+) -> None:
+    rows = *service_revocations("e1", ["db"], 1), *[sparing(CLIENT)] * is_spared
+    record = Membership.of(*BASE, *rows, _batch("dc1", "other"))
+    assert pruned_services(record, [])["db"] == (0 if is_spared else 1)
+
+
+def test_a_batch_that_is_too_large_is_split_and_loses_its_names_only_as_a_last_resort(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    record = Membership.of(*BASE, *_revoked(CLIENT), *service_revocations("e1", ["w" * 100], 1))
+    (whole,) = tombstones_for(record, HUB, [CLIENT], 0)
+    for limit, is_split, has_name in (
+        (whole.size, False, True),
+        (whole.size - 1, True, True),
+        (whole.size - 90, True, False),
+    ):
+        monkeypatch.setattr(pruning, "BATCH_BYTES_MAX", limit)
+        batches = tombstones_for(record, HUB, [CLIENT], 0)
+        pruned = record.merged(Membership.of(*batches))
+        assert not pruned.machines
+        assert (len(batches) > 1, bool(pruned.pruned.cut_services)) == (is_split, has_name)
+
+
+def test_the_name_of_a_service_is_no_change_of_roles() -> None:
+    before = Membership.of(*BASE, CLIENT, *service_revocations("e9", [CLIENT.enrolment_id], 1))
+    assert not server_revocations(before, Membership.of(*BASE), "dc1").revocations
+
+
+@pytest.mark.parametrize(
+    ("here", "owner", "is_local", "has_row"),
+    [
+        ("dc1", "dc2", False, True),
+        ("dc1", "dc1", True, False),
+        ("shop", "shop", False, True),
+        ("shop", "dc1", False, False),
+    ],
+)
+def test_a_description_lists_only_a_global_token_and_in_a_branch_only_its_own(
+    here: str, owner: str, is_local: bool, has_row: bool
+) -> None:
+    ledger = TokenLedger(Membership.of(*BASE), here)
+    token = ACLToken(description=f"agent token of enrolled node c1 in {owner}", local=is_local)
+    assert bool(ledger.row_of(token)) == has_row
+    assert ledger.is_issued_here(token) == (here == owner == "shop")
+    assert ledger.restorable(token.secret_id) is None

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from cryptography import x509
@@ -21,11 +22,14 @@ from proconsul.domain.federation.exclusions import REVOKED_SERVER_S, expelled_ho
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
+from proconsul.domain.federation.removed_people import PersonRemoval
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.server_names import URI_PREFIX
 from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import (
+    SUSPECT_ROOTS,
     AnchorSet,
     Cutoffs,
     MeshAnchors,
@@ -37,10 +41,26 @@ from proconsul.domain.mesh.ca.anchors import (
     serial_tags,
 )
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
-from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots, IssuedCert, Requester
+from proconsul.domain.mesh.ca.types import (
+    CA_SET_CONFIG,
+    CA_SET_ROOTS,
+    CAConfiguration,
+    CARequest,
+    CARoot,
+    IndexedCARoots,
+    IssuedCert,
+    Requester,
+)
 from proconsul.interfaces.http.connect import _anchor_bundle
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
-from proconsul.mesh.ca.anchors import AnchorSources, anchors_of, copy_for_branch
+from proconsul.mesh.ca import early_pruning
+from proconsul.mesh.ca.anchors import (
+    AnchorSources,
+    AnchorView,
+    anchors_of,
+    copy_for_branch,
+    signers_under,
+)
 from proconsul.mesh.ca.early_pruning import all_sign_under, has_revoked_server
 from proconsul.mesh.ca.provider import read_root
 from proconsul.mesh.ca.requesters import requester_of
@@ -356,3 +376,96 @@ def test_a_branch_gets_the_anchors_of_the_branches_that_it_knows(
     own = AnchorSet((TrustAnchor(ROOT.pem),))
     found = replace(anchors(), branches={"depot": own, "shop": own})
     assert list(copy_for_branch(known, found).branches) == copied
+
+
+async def test_the_index_of_the_anchors_rises_only_with_a_change_or_a_restore() -> None:
+    leader = await leader_with()
+    view = AnchorView(leader)
+    first = view.query().index
+    await leader.membership.commit(MACHINE)
+    assert view.query().index == first
+    await leader.membership.commit(*REVOKED)
+    changed = view.query().index
+    assert changed > first
+    leader.fsm.restore(leader.fsm.snapshot())
+    assert view.query().index > changed
+
+
+@pytest.mark.parametrize(("cluster_id", "domain"), [("t", "t.consul"), ("", "")])
+async def test_the_anchors_have_a_trust_domain_once_the_ca_has_an_id(
+    cluster_id: str, domain: str
+) -> None:
+    leader = await leader_with()
+    await leader.apply(
+        MessageType.CONNECT_CA,
+        CARequest(op=CA_SET_CONFIG, config=CAConfiguration(cluster_id=cluster_id)),
+    )
+    assert AnchorView(leader).query().value.trust_domain == domain
+
+
+async def test_a_former_primary_counts_again_once_the_state_says_that_its_roots_are_replaced() -> (
+    None
+):
+    leader = await leader_with(Roles().with_cutoff("dc2"))
+    await leader.put_record(SUSPECT_ROOTS, SuspectRoots(settled=("dc2.0",)))
+    assert AnchorView(leader).query().value.cutoffs.datacenters == 2
+
+
+def test_a_branch_takes_the_removed_people_from_the_primary() -> None:
+    of_primary = anchors(PersonRemoval("ada", 100).row())
+    assert of_primary.people
+    assert anchors(here="shop", copied=of_primary).people == of_primary.people
+    assert anchors(here="shop", copied=anchors()).people is UNSET
+
+
+@pytest.mark.parametrize("active", [False, True])
+def test_a_suspect_root_stays_an_anchor_only_while_it_is_active(active: bool) -> None:
+    root = row(ROOT, ROOT.intermediate(), active=active)
+    suspects = SuspectRoots(is_key_exposed={root.id: True}, signers={root.id: {}})
+    assert (
+        TrustAnchor(ROOT.pem) in anchors(roots=[root], suspects=suspects).federation.anchors
+    ) == active
+
+
+def test_an_old_root_vouches_for_the_present_signer_and_for_its_last_one() -> None:
+    last, present, unused = (ROOT.intermediate() for _ in range(3))
+    old = replace(
+        row(ROOT, last, active=False), intermediate_certs=[last.pem, present.pem, unused.pem]
+    )
+    roots = [old, row(OTHER, present, active=True), row(OTHER, unused, active=False)]
+    assert {anchor.certificate for anchor in signers_under(old, roots)} == {last.pem, present.pem}
+
+
+def test_a_root_without_intermediates_is_its_own_signer() -> None:
+    root = replace(row(ROOT, ROOT, active=True), intermediate_certs=None)
+    assert signers_under(root, [root]) == [TrustAnchor(ROOT.pem, signs_only_leaves=True)]
+
+
+def test_a_datacenter_that_was_confined_with_a_cutoff_is_expelled() -> None:
+    assert expelled_holders(Roles().with_cutoff("dc2").with_branch("dc2")) == {"dc2.0"}
+
+
+def test_a_server_in_good_standing_shortens_the_life_of_no_root() -> None:
+    assert not has_revoked_server(Membership.of(replace(MACHINE, roles=("server",))), "dc1", 0)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("holders", "is_pruned"), [((), True), (("dc2",), True), (("dc1",), False)]
+)
+async def test_a_root_is_not_deleted_early_while_the_primary_has_it(
+    holders: tuple[str, ...], is_pruned: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = await leader_with(replace(MACHINE, roles=("server",)))
+    await leader.membership.commit(Revocation(Revoked.KEY, "key", leader.unix_ns() // 10**9))
+    roots = [row(ROOT, ROOT, active=True), row(OTHER, OTHER, active=False)]
+    await leader.apply(MessageType.CONNECT_CA, CARequest(op=CA_SET_ROOTS, roots=roots))
+    monkeypatch.setattr(
+        early_pruning, "roots_elsewhere", AsyncMock(return_value=dict.fromkeys(holders, roots))
+    )
+    authority = Mock(context=leader, active_root=lambda: roots[0], prune=AsyncMock())
+    with suppress(TimeoutError):
+        await asyncio.wait_for(
+            early_pruning.prune_early_forever(authority), early_pruning.RENEWAL_S + 5
+        )
+    assert authority.prune.called == is_pruned

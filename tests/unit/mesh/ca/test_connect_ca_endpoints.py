@@ -13,6 +13,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.mesh_trust import BranchRoots
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
@@ -26,6 +28,7 @@ from proconsul.rpc.table import Call, Method
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
+from tests.support.mesh_signers import Signer
 from tests.support.trees import in_words_of_1_8
 
 SIGNED = ca.IssuedCert(cert_pem="signed", agent_uri="spiffe://x.consul/agent/client/dc/dc1/id/n1")
@@ -234,3 +237,61 @@ async def test_agents_are_trusted_by_the_mesh_roots_only_with_auto_encrypt(
     tls = mock.Mock() if has_tls else None
     subsystem = ca_endpoints.certificate_authority(server(allow_tls=allow_tls), tls, mock.Mock())
     assert ("auto-encrypt" in subsystem.loops) == (allow_tls and has_tls)
+
+
+async def test_a_ca_that_is_not_initialized_has_an_empty_configuration() -> None:
+    endpoints = connect_ca(server(), SimpleNamespace(config=None))
+    assert (
+        await endpoints.get_configuration(DCSpecificRequest(), _call("operator"))
+        == ca.CAConfiguration()
+    )
+
+
+@pytest.mark.parametrize(
+    ("stored", "shown"), [(None, None), ([], []), (["a", "b\n"], ["a\n", "b\n"])]
+)
+async def test_each_certificate_of_a_root_ends_with_one_newline(
+    stored: list[str] | None, shown: list[str] | None
+) -> None:
+    context = server()
+    row = ca.CARoot(id="r", active=True, root_cert="pem", intermediate_certs=stored)
+    await context.apply(MessageType.CONNECT_CA, ca.CARequest(op=ca.CA_SET_ROOTS, roots=[row]))
+    (root,) = (
+        await connect_ca(context, Authority()).roots(DCSpecificRequest(), _call(""))
+    ).roots or ()
+    assert (root.root_cert, root.intermediate_certs) == ("pem\n", shown)
+
+
+@pytest.mark.parametrize(
+    ("known", "shown"), [({}, ["depot", "shop"]), ({"known_branches": ["shop"]}, ["shop"])]
+)
+async def test_a_branch_asks_for_the_anchors_of_the_branches_that_it_knows(
+    known: dict[str, Any], shown: list[str]
+) -> None:
+    context = server()
+    published = (BranchRoots(name, certificates=(Signer.root().pem,)) for name in ("depot", "shop"))
+    await context.membership.commit(Roles().with_branch("depot").with_branch("shop"), *published)
+    found = await connect_ca(context, Authority()).anchors(
+        DCSpecificRequest(**known), Call(AllowAll(), None, "shop")
+    )
+    assert list(found.branches) == shown
+
+
+async def test_a_server_without_agent_cas_sends_null_for_them() -> None:
+    context = server()
+    context.call = mock.AsyncMock(return_value=SIGNED)
+    tls: Any = SimpleNamespace(agent_cas=[])
+    assert (
+        await AutoEncryptEndpoints(context, tls).sign(ca.CASignRequest(), _call(""))
+    ).manual_ca_roots is None
+
+
+async def test_auto_config_makes_servers_trust_the_mesh_roots_too() -> None:
+    context = server(allow_tls=False)
+    context.config = replace(
+        context.config, auto_config=replace(context.config.auto_config, rules=mock.Mock())
+    )
+    assert (
+        "auto-encrypt"
+        in ca_endpoints.certificate_authority(context, mock.Mock(), mock.Mock()).loops
+    )

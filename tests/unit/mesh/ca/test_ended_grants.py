@@ -201,3 +201,20 @@ async def test_the_leaf_of_a_role_through_another_machine_ends_with_that_machine
     leaf = await sign(leader, "other", "web")
     await change(leader, "other", "web", withdraw=True)
     assert is_refused(leader, leaf)
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [revocation(APP), Revocation(Revoked.INVITATION, f"invitation/{APP.enrolment_id}")],
+    ids=["departure", "change of roles"],
+)
+def test_a_branch_cannot_end_the_leaves_of_another_sites_machine(forged: Revocation) -> None:
+    assert anchors(record(BRANCH, APP, GRANT, forged)).federation.excluded_markers
+    assert not anchors(
+        record(BRANCH, APP, GRANT, forged.scoped("dc2@0:"))
+    ).federation.excluded_markers
+
+
+def test_a_revoked_machine_takes_no_second_marker_as_a_departed_one() -> None:
+    copy = record(APP, GRANT, revocation(APP), Revocation(Revoked.KEY, APP.key_id))
+    assert anchors(copy).federation.excluded_markers == (exclusions.marker_of(APP),)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,7 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.base import encode, raw_bytes
+from proconsul.domain.enrolment.grants import branch_mark
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecord
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.domain.mesh.config_entries.messages import (
@@ -23,9 +27,16 @@ from proconsul.mesh.config_entries.replication import (
     in_order,
 )
 from proconsul.rpc import methods
-from proconsul.server.replication.replicator import IncompleteCopyError
+from proconsul.runtime.backoff import RateLimiter
+from proconsul.server.replication.replicator import (
+    IncompleteCopyError,
+    ReplicationStatus,
+    RoundProgress,
+)
+from proconsul.state.directories import stored_records
 from proconsul.state.errors import StateError
 from tests.support.secondary_support import Secondary, commit
+from tests.support.single_server import leading_server
 
 
 def entry(kind: str, name: str, **fields: Any) -> ConfigEntry:
@@ -166,3 +177,82 @@ async def test_a_new_primary_begins_with_its_entries() -> None:
     other: Any = Secondary(entries=entries)
     await bootstrap_config_entries(other)
     assert other.applied == [], "secondaries copy the primary's"
+
+
+def names_in(server: Any) -> set[str]:
+    return {row.name for row in server.store.config_entries.replicated().whole()}
+
+
+def test_a_filtered_list_changes_the_listed_entries_and_deletes_none() -> None:
+    def listed(*rows: dict[str, Any], is_filtered: bool) -> IndexedGenericConfigEntries:
+        body = b"".join(encode(row["Kind"]) + encode(row) for row in rows)
+        found = IndexedGenericConfigEntries.from_wire(
+            bytes(raw_bytes(encode(len(rows)) + body + encode({})))
+        )
+        return replace(found, is_filtered=is_filtered)
+
+    server: Any = Secondary()
+    hidden = [{"Kind": kind, "Name": "hidden"} for kind in ("service-defaults", "sameness-group")]
+    with pytest.raises(IncompleteCopyError):
+        commit(ConfigEntryReplica(server), listed(*hidden, is_filtered=False))
+    with pytest.raises(PermissionDeniedError, match="none is deleted"):
+        commit(
+            ConfigEntryReplica(server),
+            listed({"Kind": "service-defaults", "Name": "new"}, is_filtered=True),
+        )
+    assert sorted(row.name for row in server.store.config_entries.replicated().whole()) == [
+        "hidden",
+        "hidden",
+        "new",
+    ]
+
+
+def test_the_records_of_directories_are_copied_only_where_they_differ() -> None:
+    server: Any = Secondary()
+    same = DirectoryRecord("same", "1")
+    for records in ((same, DirectoryRecord("old", "1")), (same, DirectoryRecord("new", "1"))):
+        server.applied.clear()
+        commit(ConfigEntryReplica(server), IndexedGenericConfigEntries(directories=records))
+        assert set(stored_records(server.store.tables).values()) == set(records)
+        assert len(server.applied) == 2
+
+
+def test_a_branch_keeps_only_its_own_protocols_that_the_centre_does_not_override() -> None:
+    server: Any = Secondary()
+    server.is_branch = True
+    own = [
+        entry("service-defaults", name, Protocol="http", Meta=branch_mark("dc2"))
+        for name in ("own", "overridden")
+    ]
+    copy(server, [*own, entry("service-defaults", "deleted")])
+    copy(server, [entry("service-defaults", "overridden", Protocol="tcp")])
+    stored = server.store.config_entries.replicated().whole()
+    assert {row.name: row.protocol for row in stored} == {"own": "http", "overridden": "tcp"}
+
+
+def test_a_kind_that_a_server_cannot_read_is_deleted_but_not_written() -> None:
+    server: Any = Secondary()
+    copy(server, [entry("datacenter-group", "old", Datacenters=["dc1"])])
+    server.beside_consul = True
+    with pytest.raises(
+        StateError, match="cannot store 1 of the config entries: datacenter-group/new"
+    ):
+        copy(
+            server,
+            [
+                entry("datacenter-group", "new", Datacenters=["dc1"]),
+                entry("service-defaults", "web"),
+            ],
+        )
+    assert names_in(server) == {"web"}
+
+
+async def test_an_entry_that_no_command_can_carry_is_reported_and_the_others_are_copied() -> None:
+    rows = (entry("service-defaults", "web\0"), entry("service-defaults", "db"))
+    progress = RoundProgress(ReplicationStatus(), RateLimiter(1000.0, 100), logging.getLogger())
+    async with leading_server() as server:
+        with pytest.raises(StateError, match="cannot store 1 of the config entries"):
+            await ConfigEntryReplica(server.context).commit(
+                IndexedGenericConfigEntries(entries=rows), 0, progress
+            )
+        assert names_in(server) == {"db"}

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
+from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
@@ -19,7 +24,9 @@ from proconsul.mesh.intentions.replication import (
     replicator,
     write_datacenter,
 )
+from proconsul.mesh.intentions.transition import stages
 from proconsul.rpc import methods
+from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.secondary_support import Secondary, commit
@@ -151,3 +158,65 @@ def test_intentions_of_a_later_consul_are_an_error_and_delete_nothing() -> None:
     with pytest.raises(ProconsulError, match=r"cannot store 1 of the intentions.*s1 => d"):
         copy(server, [replace(intention(1), id="")])
     assert len(server.applied) == 1
+
+
+def policy(name: str, **actions: str) -> Any:
+    sources = [{"Name": source, "Action": action} for source, action in actions.items()]
+    return from_map({"Kind": "service-intentions", "Name": name, "Sources": sources}).normalize()
+
+
+@pytest.mark.parametrize("entries", [UNSET, []])
+@pytest.mark.parametrize("rows", [None, [intention(1)]])
+async def test_the_rows_of_a_primary_are_fetched_with_or_without_entries(
+    rows: list[ixn.Intention] | None, entries: Any
+) -> None:
+    listed = ixn.IndexedIntentions(intentions=rows, entries=entries)
+    server: Any = Secondary(responses={methods.INTENTION_LIST: listed})
+    assert (await IntentionReplica(server).fetch(0, ""))[1] == Remote(rows or [], [])
+
+
+async def test_the_query_after_a_complete_copy_blocks_for_the_default_time() -> None:
+    server: Any = Secondary(responses={methods.INTENTION_LIST: ixn.IndexedIntentions()})
+    replica = IntentionReplica(server)
+    commit(replica, Remote([intention(1)], []))
+    await replica.fetch(6, "secret")
+    assert [request.max_query_time_ns for _, request in server.requests] == [0]
+
+
+@pytest.mark.parametrize(
+    ("release", "has_entry", "is_migrated"),
+    [(CONSUL_1_16, True, True), (CONSUL_1_16, False, False), (THIS_BUILD, True, False)],
+)
+def test_a_secondary_migrates_by_itself_only_if_a_server_cannot_mix_its_entries_with_rows(
+    release: Release, has_entry: bool, is_migrated: bool
+) -> None:
+    server: Any = Secondary()
+    entries = [policy("db", web="deny")] if has_entry else []
+    copy(server, [intention(1)], *entries)
+    server.raft_servers = lambda: ServerSet("dc2", [ServerRelease("s2", release)])
+    server.shared_writes = SimpleNamespace(paused=nullcontext)
+    copy(server, [intention(1)], *entries)
+    assert server.store.intentions.is_migrated == is_migrated
+
+
+@pytest.mark.parametrize(("action", "shown"), [("deny", "deny"), ("", "permissions")])
+def test_an_intention_without_an_id_is_named_with_its_action(action: str, shown: str) -> None:
+    with pytest.raises(ProconsulError, match=rf"s1 => d \({shown}\)"):
+        copy(Secondary(), [replace(intention(1), id="", action=action)])
+
+
+@pytest.mark.parametrize(
+    ("old", "meanwhile"),
+    [
+        ([policy("*", a="deny", b="allow", c="allow")], {"a": "deny", "b": "allow", "e": "deny"}),
+        ([], {"e": "deny"}),
+    ],
+)
+def test_while_other_destinations_change_the_wildcard_has_all_denials_and_only_common_allowances(
+    old: list[Any], meanwhile: dict[str, str]
+) -> None:
+    new = [policy("*", b="allow", d="allow", e="deny"), policy("db", a="deny")]
+    _, first, second, *_ = stages(Stored([], old), Stored([], new))
+    for stage in (first, second):
+        (wildcard,) = (entry for entry in stage.entries if entry.name == "*")
+        assert {source.name: source.action for source in wildcard.sources or ()} == meanwhile

@@ -24,8 +24,10 @@ from proconsul.domain.federation.membership_rows import ListedMachine, Revocatio
 from proconsul.domain.federation.removed_people import (
     PEOPLE_MAX,
     PersonRemoval,
+    is_of_removed_person,
     removals_of,
     removed_name,
+    unsettled_removals,
 )
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.messages import MessageType
@@ -233,3 +235,19 @@ def test_a_branchs_cutoff_is_no_removal() -> None:
         "ada",
         "",
     ]
+
+
+def test_a_token_without_a_time_is_valid_until_its_person_is_removed() -> None:
+    token = ACLToken(description="person ada")
+    assert not is_of_removed_person(Membership(), token)
+    assert is_of_removed_person(Membership.of(PersonRemoval("ada", 100).row()), token)
+
+
+def test_the_primary_asks_the_sites_about_a_removal_that_closes_connections_until_it_is_settled() -> (
+    None
+):
+    waiting, settled, spared = (PersonRemoval(name, 100) for name in ("ada", "bob", "eve"))
+    record = Membership.of(
+        waiting.row(), settled.row(), settled.settlement(), spared.row(closes=False)
+    )
+    assert unsettled_removals(record) == [waiting]
