@@ -38,10 +38,10 @@ from proconsul.gossip.core.serf import MemberStatus
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of, sign_request
-from proconsul.pki.certificates import utc
+from proconsul.pki.certificates import CertificateError, utc
 from proconsul.rpc.table import Call, Empty
 from tests.support.listed_machines import leader_with
-from tests.support.trust_values import POLICY, machine, record, revocation
+from tests.support.trust_values import POLICY, SECONDARY_SIGNER, machine, record, revocation
 
 NOW = utc(1_600_000_000 * 10**9)
 OLD = agent_ca.create_root(1, NOW)
@@ -265,3 +265,18 @@ async def test_a_failed_readmission_is_logged_with_its_reason(
 async def test_a_response_without_enrolments_vouches_for_no_machine() -> None:
     with pytest.raises(DomainError, match="does not know the enrolment of dc1/web"):
         await (await readmission_client()).apply("dc2", Readmission(certificate="chain"))
+
+
+@pytest.mark.parametrize(("signer", "is_taken"), [(OLD, True), (STRANGER, False)])
+async def test_a_readmitted_server_takes_only_the_certificate_of_a_known_signer(
+    signer: Signer, is_taken: bool
+) -> None:
+    response = Readmission(None, signed_request(signer).certificate, {SERVER.id: SERVER.enrolled_s})
+    with nullcontext() if is_taken else pytest.raises(CertificateError, match="unknown signer"):
+        await (await readmission_client()).apply("dc2", response)
+
+
+def test_the_revocation_of_a_server_ends_only_the_signers_of_its_datacenter() -> None:
+    server = machine("s3")
+    rows = listing.revocations_of(record(server), server, 1, "stolen")
+    assert [row.subject for row in rows if row.kind is Revoked.SIGNER] == [SECONDARY_SIGNER.key_id]

@@ -469,3 +469,16 @@ async def test_a_root_is_not_deleted_early_while_the_primary_has_it(
             early_pruning.prune_early_forever(authority), early_pruning.RENEWAL_S + 5
         )
     assert authority.prune.called == is_pruned
+
+
+@pytest.mark.parametrize(("rows", "is_woken"), [((MACHINE,), False), (REVOKED, True)])
+async def test_a_blocking_query_is_woken_only_by_a_change_of_the_anchors(
+    rows: tuple[Row, ...], is_woken: bool
+) -> None:
+    leader = await leader_with()
+    view = AnchorView(leader)
+    wake = Mock()
+    view.blocking_query().watch.add(wake)
+    await leader.membership.commit(*rows)
+    view.query()
+    assert wake.called == is_woken

@@ -256,3 +256,12 @@ async def test_an_entry_that_no_command_can_carry_is_reported_and_the_others_are
                 IndexedGenericConfigEntries(entries=rows), 0, progress
             )
         assert names_in(server) == {"db"}
+
+
+def test_only_a_deletion_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    server: Any = Secondary()
+    copy(server, [entry("service-defaults", "old")])
+    copy(server, [entry("service-defaults", "new")])
+    assert "service-defaults/old" in caplog.text
+    assert "service-defaults/new" not in caplog.text

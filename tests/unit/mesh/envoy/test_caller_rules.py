@@ -15,7 +15,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import rbac
-from proconsul.mesh.envoy.access import ServiceAccess
+from proconsul.mesh.envoy.access import ServiceAccess, with_datacenters
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.caller_leases import CallerLeases
@@ -190,3 +190,17 @@ def test_our_own_callers_do_not_renew_the_leases_of_a_peer_or_a_branch(other: Ca
     held = other.of_sources(["web"]).held
     assert are_renewed(held, other.renewed())
     assert not are_renewed(held, leases(WEB).renewed())
+
+
+def test_the_chain_of_a_caller_keeps_the_datacenters_that_differ_for_it() -> None:
+    access = replace(WEB, datacenters={"same": ServiceAccess({}, True), "denied": NOBODY})
+    assert access.only(["web"]).datacenters == {"denied": NOBODY}
+
+
+@pytest.mark.parametrize(("here", "is_kept"), [("shop", True), ("dc1", False)])
+def test_a_disconnect_of_all_branches_reaches_the_local_callers_only_in_a_branch(
+    here: str, is_kept: bool
+) -> None:
+    access = with_datacenters(WEB, [], here, {"shop"}, default_allows=False)
+    calls = inbound(access, disconnects=(Disconnect(7, "branches:", "web", "db"),))
+    assert bool(without_branches(calls).disconnects) == is_kept

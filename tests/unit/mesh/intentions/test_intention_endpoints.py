@@ -285,3 +285,64 @@ def test_a_check_follows_the_intentions_of_the_destinations_namespace(
     check = m.IntentionQueryCheck("default", "web", namespace, "db", "consul")
     response = server.call(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check))
     assert response.allowed == (action == "allow")
+
+
+def test_an_intention_in_one_form_is_changed_by_one_command(server: Server) -> None:
+    index = server.index
+    apply(server, "upsert", row("web"))
+    assert server.index == index + 1
+
+
+@pytest.mark.parametrize(
+    ("meta", "stored"), [({"team": "a"}, None), ({"team": "b"}, {"team": "b"})]
+)
+def test_a_source_stores_only_the_metadata_that_differs_from_its_entrys(
+    meta: dict[str, str], stored: dict[str, str] | None
+) -> None:
+    server = Server()
+    server.write(entry(DENIED, Meta={"team": "a"}))
+    apply(server, "upsert", replace(row("web"), meta=meta))
+    assert (read(server).sources[0].legacy_meta or None) == stored
+
+
+def test_a_server_of_consul_prevents_a_new_source_but_not_a_deletion() -> None:
+    server = Server()
+    server.write(entry(DENIED, DENIED | {"Name": "api"}))
+    server.has_consul_servers = lambda: True  # type: ignore[method-assign]
+    with pytest.raises(DomainError, match="Consul"):
+        create(server, row("new"))
+    apply(server, "delete", row("api"))
+    assert actions(server) == {"web": "deny"}
+
+
+def test_a_source_that_is_created_again_gets_the_same_id() -> None:
+    server = migrated()
+    first = create(server, row("web"))
+    server.delete(first)
+    assert create(server, row("web")) == first
+
+
+@pytest.mark.parametrize("have_ids", [False, True])
+def test_a_new_source_stores_an_id_only_if_all_others_do(have_ids: bool) -> None:
+    server = migrated()
+    if have_ids:
+        create(server, row("web"))
+    else:
+        server.write(entry(DENIED))
+    create(server, row("api"))
+    assert [bool(source.legacy_id) for source in read(server).sources] == [have_ids] * 2
+
+
+@pytest.mark.parametrize("has_mesh", [False, True])
+def test_intentions_are_copied_only_with_a_mesh(has_mesh: bool) -> None:
+    server: Any = Server()
+    server.config = changed(server.config, connect_enabled=has_mesh)
+    assert bool(endpoints.intentions(server).replicators) == has_mesh
+
+
+def test_an_entry_replaces_a_row_that_no_entry_can_hold_without_an_empty_one_in_between() -> None:
+    server = Server()
+    create(server, replace(row("web"), source_namespace="other"))
+    index = server.index
+    server.write(entry(DENIED))
+    assert (actions(server), server.index) == ({"web": "deny"}, index + 2)

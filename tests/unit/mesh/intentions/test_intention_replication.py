@@ -15,6 +15,10 @@ from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTProvider,
+    IntentionJWTRequirement,
+)
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import command_requirements
@@ -24,7 +28,7 @@ from proconsul.mesh.intentions.replication import (
     replicator,
     write_datacenter,
 )
-from proconsul.mesh.intentions.transition import stages
+from proconsul.mesh.intentions.transition import row_changes, stages
 from proconsul.rpc import methods
 from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
@@ -197,6 +201,8 @@ def test_a_secondary_migrates_by_itself_only_if_a_server_cannot_mix_its_entries_
     server.shared_writes = SimpleNamespace(paused=nullcontext)
     copy(server, [intention(1)], *entries)
     assert server.store.intentions.is_migrated == is_migrated
+    assert server.store.tables.intentions_migrated == is_migrated
+    assert bool(server.store.intentions.entry("db")) == has_entry
 
 
 @pytest.mark.parametrize(("action", "shown"), [("deny", "deny"), ("", "permissions")])
@@ -220,3 +226,38 @@ def test_while_other_destinations_change_the_wildcard_has_all_denials_and_only_c
     for stage in (first, second):
         (wildcard,) = (entry for entry in stage.entries if entry.name == "*")
         assert {source.name: source.action for source in wildcard.sources or ()} == meanwhile
+
+
+def test_rows_that_take_access_away_are_changed_first() -> None:
+    allowed = intention(1)
+    denied = replace(intention(2), action="deny")
+    for old, new, first in (([], [allowed, denied], denied), ([denied, allowed], [], allowed)):
+        assert row_changes(old, new)[0][0][1] == first
+
+
+def test_the_rows_of_a_destination_move_into_its_entry_before_that_changes() -> None:
+    server: Any = Secondary()
+    copy(server, [intention(1)])
+    first, *_ = stages(
+        server.store.intentions.stored().value, Stored([], [policy("d", web="deny")])
+    )
+    assert (first.rows, [source.name for source in first.entries[0].sources or ()]) == ([], ["s1"])
+    server.applied.clear()
+    copy(server, [], policy("d", web="deny"))
+    assert server.applied[0][1].entry == first.entries[0]
+
+
+@pytest.mark.parametrize(("needed_jwt", "action"), [(True, "allow"), (False, "deny")])
+def test_a_wildcard_that_begins_to_need_a_jwt_denies_meanwhile(
+    needed_jwt: bool, action: str
+) -> None:
+    jwt = IntentionJWTRequirement([IntentionJWTProvider("login")])
+    old = (
+        replace(policy("*", web="allow", api="allow"), jwt=jwt)
+        if needed_jwt
+        else policy("*", web="allow")
+    )
+    new = replace(policy("*", web="allow"), jwt=jwt)
+    _, stage, *_ = stages(Stored([], [old]), Stored([], [policy("db", a="deny"), new]))
+    actions = {source.name: source.action for source in stage.entries[-1].sources or ()}
+    assert actions["web"] == action
