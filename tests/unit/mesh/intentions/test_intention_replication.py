@@ -201,8 +201,8 @@ def test_a_secondary_migrates_by_itself_only_if_a_server_cannot_mix_its_entries_
     server.shared_writes = SimpleNamespace(paused=nullcontext)
     copy(server, [intention(1)], *entries)
     assert server.store.intentions.is_migrated == is_migrated
-    assert server.store.tables.intentions_migrated == is_migrated
-    assert bool(server.store.intentions.entry("db")) == has_entry
+    operations = [getattr(request, "op", "") for _, request in server.applied]
+    assert (ixn.DELETE_ALL in operations) == is_migrated
 
 
 @pytest.mark.parametrize(("action", "shown"), [("deny", "deny"), ("", "permissions")])
