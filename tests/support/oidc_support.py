@@ -30,6 +30,7 @@ class Provider:
             "token_endpoint": f"{url}/token",
         }
         self.accepts_codes_again = False
+        self.access_token = "access"
         self.is_down = False
         self.requests = 0
         self._codes: dict[str, tuple[dict[str, str], dict[str, Any]]] = {}
@@ -75,4 +76,4 @@ class Provider:
         if query.get("code_challenge") != base64.urlsafe_b64encode(digest).decode().rstrip("="):
             return {"error": "invalid_grant"}
         assert form["redirect_uri"] == query["redirect_uri"]
-        return {"id_token": self.issuer.sign(**claims), "access_token": "access"}
+        return {"id_token": self.issuer.sign(**claims), "access_token": self.access_token}

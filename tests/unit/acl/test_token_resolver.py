@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS, Environment, RowCache
+from proconsul.acl import resolver as resolver_module
+from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS, UNUSED_S, Environment, RowCache
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
@@ -24,9 +26,11 @@ from proconsul.domain.error_decoder import remote_error
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import budget_s
+from proconsul.runtime.sweeper import SWEEP_S
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.deadline(30)
@@ -77,15 +81,16 @@ class Servers:
                 raise errors.PermissionDeniedError
             case methods.ACL_POLICY_RESOLVE:
                 found = [self.policies[i] for i in request.policy_ids if i in self.policies]
-                return ACLPolicyBatchResponse(policies=found)
+                return ACLPolicyBatchResponse(policies=found or None)
             case _:
-                return ACLRoleBatchResponse(roles=[self.roles[i] for i in request.role_ids])
+                roles = [self.roles[i] for i in request.role_ids if i in self.roles]
+                return ACLRoleBatchResponse(roles=roles or None)
 
 
 class World:
     """A resolver with nothing of its own, and a clock."""
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, *, may_be_disabled: bool = True, **settings: Any) -> None:
         self.servers = Servers()
         self.now = 100.0
         loop = asyncio.get_running_loop()
@@ -97,7 +102,7 @@ class World:
                 lambda _name, work: loop.create_task(work),
                 lambda: self.now, lambda: int(self.now * 1e9), Metrics(lambda: self.now),
             ),
-            may_be_disabled=True,
+            may_be_disabled=may_be_disabled,
         )  # fmt: skip
 
     async def reads(self, secret: str = "s") -> bool:
@@ -466,3 +471,109 @@ async def test_a_deleted_token_ends_with_its_ttl_unless_it_is_refreshed_in_the_b
     world.now += 30
     (result,) = await asyncio.gather(world.reads(), return_exceptions=True)
     assert isinstance(result, errors.AclNotFoundError) == (down_policy != "async-cache")
+
+
+async def test_a_known_token_is_not_looked_up_again_until_the_instant_of_its_ttl() -> None:
+    world = World()
+    assert await world.reads()
+    world.now += 29
+    with mock.patch.object(world.resolver, "resolve", side_effect=AssertionError):
+        assert world.resolver.known("s")
+    world.now += 1
+    assert world.resolver.known("s") is None
+
+
+@pytest.mark.parametrize("down_policy", ["deny", "allow", "extend-cache"])
+async def test_a_token_that_is_not_cached_keeps_its_results_unless_the_down_policy_denies(
+    down_policy: str,
+) -> None:
+    resolver = World(down_policy=down_policy).resolver
+    assert resolver.is_valid_during_outage("s") == (down_policy != "deny")
+    await resolver.resolve("s")
+
+
+class WithoutTokens(NothingKnown):
+    """The source of a primary that has no tokens."""
+
+    def token(self, _secret: str) -> tuple[bool, ACLToken | None]:
+        return True, None
+
+
+async def test_after_a_promotion_our_own_state_outranks_a_cached_token() -> None:
+    world = World()
+    assert await world.reads()
+    world.resolver.use(WithoutTokens(), "dc1")
+    assert world.resolver.peek("s") == (True, None)
+
+
+async def test_the_linked_rows_are_those_of_the_given_token_or_the_anonymous_one() -> None:
+    linked_rows = World().resolver.linked_rows
+    assert await linked_rows("") == await linked_rows("anonymous") != await linked_rows("s")
+
+
+async def test_the_caches_of_a_resolver_never_exceed_their_limits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(resolver_module, "ENTRIES_MAX", 2)
+    monkeypatch.setattr(resolver_module, "POLICIES_MAX", 2)
+    world = World()
+    for name in "abcd":
+        world.servers.tokens[name] = ACLToken(service_identities=[ACLServiceIdentity(name)])
+        await world.resolver.resolve(name)
+        assert len(world.resolver._known) <= 2
+        assert len(world.resolver._authorizers) <= 2
+
+
+async def test_short_rules_are_compiled_without_a_thread() -> None:
+    longest = ACLPolicy(rules="#" * (resolver_module.SHORT_RULES_CHARS - 1))
+    assert run_synchronously(World().resolver.authorizer_of([longest])) is not WOULD_WAIT
+
+
+def test_a_full_cache_drops_only_its_oldest_row() -> None:
+    cache = RowCache[str]("token", 30.0, 2, lambda: 0.0)
+    for key in "abc":
+        cache.put(key, "its row")
+    assert [key for key in "abc" if cache.get(key)] == ["b", "c"]
+
+
+@pytest.mark.virtual_time(deadline_s=10 * SWEEP_S)
+@pytest.mark.parametrize(("unused_s", "is_kept"), [(UNUSED_S, True), (UNUSED_S + 1, False)])
+async def test_an_expired_row_is_kept_for_outages_for_a_limited_time(
+    unused_s: float, is_kept: bool
+) -> None:
+    now = 0.0
+    cache = RowCache[str]("token", 30.0, 2, lambda: now)
+    cache.put("a", "its row")
+    now = 30.0 + unused_s
+    await asyncio.sleep(SWEEP_S + 1)
+    assert bool(cache.get("a")) == is_kept
+
+
+async def test_a_token_whose_policies_and_roles_are_all_deleted_grants_nothing() -> None:
+    world = World(down_policy="allow")
+    world.servers.tokens["s"] = ACLToken(policies=[ACLLink("gone")], roles=[ACLLink("gone")])
+    assert not await world.reads()
+
+
+@pytest.mark.parametrize(
+    ("down_policy", "after_s", "is_served"),
+    [("extend-cache", 29, True), ("extend-cache", 30, False), ("deny", 0, False)],
+)
+async def test_for_one_ttl_after_a_failure_an_extended_cache_does_not_wait_for_the_servers(
+    down_policy: str, after_s: int, is_served: bool
+) -> None:
+    world = World(down_policy=down_policy)
+    assert await world.reads()
+    world.now += 31
+    world.servers.failure = errors.NoServersError()
+    await world.reads("another")
+    world.now += after_s
+    assert (world.resolver.known("s") is not None) == is_served
+    await world.reads()
+
+
+async def test_a_server_does_not_believe_others_that_acls_are_off() -> None:
+    world = World(may_be_disabled=False)
+    world.servers.failure = remote_error(errors.AclDisabledError.MESSAGE)
+    assert not await world.reads()
+    assert world.resolver.enabled

@@ -13,6 +13,7 @@ import pytest
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
+from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent import access as access_module
 from proconsul.agent.access import AgentAccess
 from proconsul.agent.agent import Agent
@@ -73,7 +74,13 @@ async def _nobody(_method: Method, _request: Any) -> Any:
     raise errors.NoServersError
 
 
-def world(*, enabled: bool = True, local: LocalState | None = None) -> AgentAccess:
+def world(
+    *,
+    enabled: bool = True,
+    local: LocalState | None = None,
+    source: NothingKnown | None = None,
+    **settings: Any,
+) -> AgentAccess:
     local = local or LocalState("me", 300.0, discard_output=False)
     local.add_service(c.NodeService(id="web1", service="web"))
     web_check = c.HealthCheck(check_id="up", node="me", service_id="web1", service_name="web")
@@ -82,8 +89,8 @@ def world(*, enabled: bool = True, local: LocalState | None = None) -> AgentAcce
     tokens = AgentTokens()
     tokens.load({AgentTokenKind.AGENT_MASTER: "master"}, {})
     resolver = TokenResolver(
-        AclSettings(enabled=enabled, default_policy="deny"),
-        Tokens(),
+        AclSettings(enabled=enabled, default_policy="deny", **settings),
+        source or Tokens(),
         Environment(
             "dc1", "dc1", _nobody, lambda _name, work: asyncio.ensure_future(work),
             time.monotonic, time.time_ns, Metrics(),
@@ -310,3 +317,26 @@ async def test_a_token_that_is_too_long_identifies_no_client(
 ) -> None:
     monkeypatch.setattr(access_module, "TOKEN_CHARS_MAX", limit)
     assert world().has_been_valid("web") == identifies
+
+
+async def test_a_token_identifies_no_client_while_the_servers_are_asked_about_it() -> None:
+    access = world(source=NothingKnown())
+    assert not access.has_been_valid("web")
+    await access.authorizer("web")
+
+
+async def test_the_tokens_that_identify_clients_are_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(access_module, "ENTRIES_MAX", 2)
+    access = world()
+    for token in RULES:
+        assert access.has_been_valid(token)
+        assert len(access._valid) <= 2
+
+
+@pytest.mark.parametrize("down_policy", ["deny", "allow"])
+async def test_a_token_is_unverifiable_only_if_the_down_policy_denies_it(down_policy: str) -> None:
+    access = world(source=NothingKnown(), down_policy=down_policy)
+    assert await access.is_unverifiable("web") == (down_policy == "deny")
+    assert not await world(down_policy=down_policy).is_unverifiable("web")

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
-from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.acl.requests import ACLTokenBatchSetRequest, ACLTokenListResponse
+from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
 from proconsul.domain.enrolment.agent_ca import AGENT_CA, AgentCaState
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.machines import DNS, Machine
@@ -24,8 +24,11 @@ from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import grants, roles, service_settings, tokens
 from proconsul.enrolment.token_recovery.claims import TokenClaims
+from proconsul.rpc import methods
 from proconsul.rpc.table import Call
-from proconsul.server.acl.machine_tokens import return_lost
+from proconsul.server.acl.machine_tokens import before_write, return_lost
+from proconsul.server.acl.replicated import ReplicatedTokens
+from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import authorizer_for
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import PRIMARY_SIGNER, REMOVED, TRUST, machine, revocation
@@ -160,3 +163,41 @@ async def test_a_forged_accessor_in_the_record_stops_nothing_and_selects_no_othe
     assert (await tokens.issue_tokens(leader, WEB))[DNS] != "management"
     await tokens.create_tokens(leader, {"secret": forged})
     assert stored(leader).accessor_id != accessor
+
+
+async def test_the_secret_of_a_revoked_token_cannot_be_used_under_another_description() -> None:
+    leader = await leader_with(WEB, TOKEN, revocation(WEB))
+    with pytest.raises(ProconsulError, match="revoked token of the machine dc3/web"):
+        await before_write(leader, ACLToken(secret_id="secret"), None)
+
+
+async def test_a_token_that_is_described_as_a_machines_is_tied_to_its_enrolment() -> None:
+    leader = await leader_with(WEB)
+    await before_write(leader, ACLToken(secret_id="secret", description=OLDER_BUILD), None)
+    assert leader.membership.ledger.listed("secret").enrolment_id == WEB.enrolment_id
+
+
+@pytest.mark.parametrize(
+    ("rows", "at_primary", "is_branch", "is_offered"),
+    [
+        ([], None, False, True),
+        ([], [ACLTokenListStub(accessor_id=ACCESSOR)], False, False),
+        ([], None, True, False),
+        ([revocation(WEB)], None, False, False),
+    ],
+    ids=["lost", "not lost", "in a branch", "revoked"],
+)
+async def test_replication_offers_the_primary_only_the_valid_tokens_that_it_has_lost(
+    rows: list[Row], at_primary: list[ACLTokenListStub] | None, is_branch: bool, is_offered: bool
+) -> None:
+    leader = await leader_with(WEB, TOKEN, *rows)
+    await store_token(leader, "secret")
+    leader.is_branch = is_branch
+    leader.primary.read = mock.AsyncMock(return_value=ACLTokenListResponse(tokens=at_primary))
+    leader.call = mock.AsyncMock(return_value=True)
+    _, listed = await ReplicatedTokens(leader).listed(0, "replication")
+    assert list(listed) == (at_primary or [])
+    offer = mock.call(
+        methods.MACHINES_RETURN_TOKENS, LostTokens("replication", secrets=("secret",))
+    )
+    assert leader.call.call_args_list == ([offer] if is_offered else [])

@@ -18,7 +18,7 @@ from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import invitations
-from proconsul.server.acl.reaper import TokenReaper, reap_forever
+from proconsul.server.acl.reaper import ROUND_S, ROUNDS_PER_REVIEW, TokenReaper, reap_forever
 from tests.support.acl_in_memory import AclInMemory
 from tests.support.authority_support import Datacenter, made_primary
 
@@ -96,15 +96,14 @@ async def test_a_root_that_was_replaced_before_the_clock_was_set_has_its_grace_p
         assert len(primary.root_ids) == 1
 
 
-async def with_token(wall: Wall, method: str = "") -> AclInMemory:
-    """The token lives for a minute."""
+async def with_token(wall: Wall, method: str = "", lifetime_s: int = 60) -> AclInMemory:
     acl = AclInMemory(unix_ns=wall)
     token = ACLToken(
         accessor_id=ID,
         secret_id="secret",
         auth_method=method,
         raw_create_time=raw_time(wall()),
-        raw_expiration_time=raw_time(wall() + 60 * 10**9),
+        raw_expiration_time=raw_time(wall() + lifetime_s * 10**9),
     )
     command = r.ACLTokenBatchSetRequest([token], from_replication=True)
     await acl.server.apply(MessageType.ACL_TOKEN_SET, command)
@@ -180,3 +179,23 @@ async def test_only_time_deletes_an_invitation() -> None:
         assert not context.update_record.called
         await asyncio.sleep(2 * HOUR_S)
         assert context.update_record.called
+
+
+async def test_a_token_is_deleted_in_the_first_round_after_its_expiry() -> None:
+    acl = await with_token(Wall())
+    reaper = TokenReaper(acl.system)
+    await asyncio.sleep(61)
+    await reaper.reap(reviews_kept=False)
+    assert not has_token(acl)
+
+
+async def test_a_token_that_was_kept_waits_for_the_next_review() -> None:
+    """A new leader keeps it for its lifetime, which ends just after the third review."""
+    review_s = ROUNDS_PER_REVIEW * ROUND_S
+    acl = await with_token(Wall(), lifetime_s=int(2 * review_s) + 5)
+    await asyncio.sleep(1000)
+    async with leading(reap_forever(acl.system)):
+        await asyncio.sleep(3 * review_s - 5)
+        assert has_token(acl)
+        await asyncio.sleep(10)
+        assert not has_token(acl)

@@ -8,7 +8,9 @@ import json
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import jwt
 import pytest
@@ -16,12 +18,12 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
 from msgspec.structs import replace
 
-from proconsul.acl.auth import keys, kubernetes, pending_sign_in
+from proconsul.acl.auth import jwt_validator, keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator
 from proconsul.domain.acl import oidc
-from proconsul.domain.acl.bindings import spelled_identity
+from proconsul.domain.acl.bindings import interpolate, spelled_identity, token_name
 from proconsul.domain.acl.claims import JwtConfig, MappedClaims, check_claims
-from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule
+from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLTemplateVariables
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
@@ -353,3 +355,83 @@ def test_a_token_without_an_audience_is_valid_if_none_is_bound() -> None:
 def test_mapped_claims_become_variables() -> None:
     identity = run_blocking(validator(ISSUER.config()).verify(signed(), NOW))
     assert identity.variables == {"value.name": "web", "value.team": ""}
+
+
+def test_a_token_may_have_exactly_the_greatest_length(monkeypatch: pytest.MonkeyPatch) -> None:
+    token = signed()
+    monkeypatch.setattr(jwt_validator, "JWT_CHARS_MAX", len(token))
+    assert verify(token)
+
+
+async def test_a_token_that_names_no_key_is_verified_with_any() -> None:
+    async with serving_issuer() as issuer:
+        remote = validator(issuer.config(JWKSURL=f"{issuer.url}/keys"))
+        assert await remote.verify(jwt.encode(issuer.claims(), issuer.key, "ES256"), time.time())
+
+
+def test_no_sign_in_is_possible_without_allowed_addresses() -> None:
+    config = replace(SIGN_IN, allowed_redirect_uris=None)
+    state = pending_sign_in.begin(SIGN_IN, ORIGIN, "https://a.test/", NOW).state
+    with pytest.raises(PermissionDeniedError, match="AllowedRedirectURIs"):
+        pending_sign_in.begin(config, ORIGIN, "https://a.test/", NOW)
+    with pytest.raises(PermissionDeniedError, match="sign in again"):
+        pending_sign_in.resume(config, ORIGIN, state, NOW)
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Validator:
+    """A validator for Kubernetes whose host has no scheme."""
+    monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
+    return validator(
+        {"Host": "k8s.test", "CACert": "x", "ServiceAccountJWT": signed()}, "kubernetes"
+    )
+
+
+@pytest.mark.virtual_time
+async def test_logins_wait_for_kubernetes_only_in_a_limited_number_and_for_a_limited_time(
+    cluster: Validator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kubernetes, "WAITING_MAX", 2)
+    monkeypatch.setattr(kubernetes, "call_json", lambda *_, **__: asyncio.Event().wait())
+    logins = (cluster.verify(signed(), NOW) for _ in range(3))
+    *waited, refused = await asyncio.gather(*logins, return_exceptions=True)
+    assert all("https://k8s.test: no response within" in str(error) for error in waited)
+    assert isinstance(refused, BusyError)
+
+
+async def test_a_refusal_by_kubernetes_always_has_a_reason(
+    cluster: Validator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    response = SimpleNamespace(status=200, body=b'{"status": {"authenticated": false}}')
+    monkeypatch.setattr(json_client, "fetch", mock.AsyncMock(return_value=response))
+    with pytest.raises(PermissionDeniedError, match="service account jwt not valid"):
+        await cluster.verify(signed(), NOW)
+
+
+def test_the_error_for_an_unknown_variable_says_if_there_are_none() -> None:
+    with pytest.raises(DomainError, match="the variables are: none"):
+        interpolate("${value.name}", {})
+
+
+def test_a_method_without_a_format_gives_its_tokens_no_name() -> None:
+    assert token_name(ACLAuthMethod("m", "jwt"), {}) == ""
+
+
+def test_only_a_templated_policy_takes_its_name_from_the_variables_of_a_rule() -> None:
+    rule = ACLBindingRule(
+        bind_type="service", bind_name="Web", bind_vars=ACLTemplateVariables("Db")
+    )
+    assert spelled_identity(rule, {}) == ("service", "Web")
+
+
+@pytest.mark.parametrize(("given", "kept"), [("", "global"), ("near", "near")])
+def test_the_default_locality_for_people_does_not_hide_an_invalid_one(
+    given: str, kept: str
+) -> None:
+    assert (
+        oidc.with_defaults(ACLAuthMethod("m", "oidc", token_locality=given)).token_locality == kept
+    )
+
+
+def test_a_method_without_settings_has_no_client_secret_to_hide() -> None:
+    assert not oidc.without_client_secret(ACLAuthMethod("m", "oidc")).config

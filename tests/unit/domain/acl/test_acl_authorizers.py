@@ -14,19 +14,20 @@ from proconsul.domain.acl.authorizer import (
     require_for_large_request,
 )
 from proconsul.domain.acl.gateways import require_gateway_certificate
-from proconsul.domain.acl.identities import has_links, is_of_service
+from proconsul.domain.acl.identities import embedded_policy, has_links, is_of_service
 from proconsul.domain.acl.names import Names, Scope
 from proconsul.domain.acl.parsing import parse_rules
-from proconsul.domain.acl.raw_envoy import raw_settings
+from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings
 from proconsul.domain.acl.rules import NO_RULES, Rule
 from proconsul.domain.acl.types import (
+    TYPE_CLIENT,
     ACLServiceIdentity,
     ACLTemplatedPolicy,
     ACLTemplateVariables,
     ACLToken,
 )
 from proconsul.domain.catalog.types import EnvoyExtension
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 
 LEVELS = ("deny", "read", "write")
 
@@ -227,3 +228,34 @@ def test_extensions_are_compared_with_their_arguments() -> None:
         for arguments in (None, {}, {"Script": "x"})
     )
     assert absent == empty != script
+
+
+def test_only_a_named_token_with_restrictions_learns_that_rows_were_hidden() -> None:
+    assert _of("").reports_filtering("secret")
+    assert not _of("").reports_filtering("")
+    assert not EVERYTHING.reports_filtering("secret")
+
+
+def test_a_denial_names_the_token_if_its_accessor_is_given() -> None:
+    error = MissingPermissionError("key:read", "a")
+    assert _of("").denial(error) is error
+    assert "AccessorID 'abc'" in str(_of("").denial(error, "abc"))
+
+
+@pytest.mark.parametrize(("prefix", "is_inside"), [(b"\xe2\x80", True), (b"\xe2\x81", False)])
+def test_a_prefix_that_ends_inside_a_character_covers_names_by_their_bytes(
+    prefix: bytes, is_inside: bool
+) -> None:
+    names = Names([Rule(b"\xe2\x80\x94".decode(), "deny")], [])
+    assert names.has_unwritable_below(prefix.decode(errors="surrogateescape")) == is_inside
+
+
+def test_a_legacy_client_token_has_a_policy_even_without_rules() -> None:
+    assert embedded_policy(ACLToken(type=TYPE_CLIENT))
+    assert embedded_policy(ACLToken()) is None
+
+
+def test_approved_settings_are_not_looked_up_for_a_registration_without_raw_ones() -> None:
+    approved = iter([("envoy_listener_json", "{}")])
+    authorize_raw_settings(_of(""), iter(()), approved)
+    assert list(approved)

@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.parsing import parse_rules
-from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, RulesError, Syntax, merge_rules
+from proconsul.domain.acl.rules import (
+    PolicyRules,
+    Resource,
+    Rule,
+    RulesError,
+    Syntax,
+    merge_rules,
+    takes_precedence,
+)
 
 ONE_OF_EACH = """
 acl = "write"
@@ -143,3 +151,12 @@ def test_merging_leaves_the_merged_as_they_are() -> None:
 def test_invalid_json_is_reported_with_pythons_message() -> None:
     with pytest.raises(RulesError, match="Expecting property name enclosed in double quotes"):
         parse_rules("{acl = 1}")
+
+
+def test_a_level_does_not_win_over_another_spelling_of_itself() -> None:
+    assert not takes_precedence("Read", "read")
+
+
+def test_the_warning_about_unknown_keys_names_them_and_their_effect() -> None:
+    assert 'neither allow nor deny anything: "servise"' in PolicyRules(unknown=("servise",)).warning
+    assert not PolicyRules().warning

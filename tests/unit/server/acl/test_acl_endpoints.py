@@ -13,10 +13,13 @@ from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer, authorizer
+from proconsul.domain.acl.branch_secrets import derive_secret
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.system_metadata import SERVER_TOKEN
@@ -24,7 +27,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.server.acl import endpoints as acl
-from proconsul.server.acl.bootstrap import RESET_FILE
+from proconsul.server.acl.bootstrap import RESET_FILE, AclBootstrap
+from proconsul.server.acl.branch_view import translation_for
 from proconsul.server.acl.source import StoreSource, store_source
 from proconsul.settings.acl import AclSettings
 from proconsul.util.errors import ProconsulError
@@ -539,3 +543,99 @@ def test_a_secret_that_is_not_ascii_is_only_unknown_beside_the_token_of_the_serv
     source = store_source(endpoints.server)
     assert source.token("secret")[1]
     assert source.token("s\u00e9cret") == (True, None)
+
+
+def _by_accessor(accessor: str, **fields: Any) -> r.ACLTokenGetRequest:
+    return r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **fields)
+
+
+def test_a_secondary_that_can_write_resolves_global_tokens_itself() -> None:
+    endpoints, _ = _secondary_with(local=False)
+    request = r.ACLTokenGetRequest(datacenter="dc2", token_id="secret", token_id_type=t.ID_SECRET)
+    assert endpoints.prepared("TokenRead", request) == request
+
+
+def test_a_primary_that_cannot_write_still_resolves_tokens_itself() -> None:
+    endpoints = AclEndpoints()
+    endpoints.server.stall = SimpleNamespace(stops_writes=True)
+    request = r.ACLTokenGetRequest(token_id="secret", token_id_type=t.ID_SECRET)
+    assert endpoints.prepared("TokenRead", request) == request
+
+
+@pytest.mark.parametrize(("permissions", "is_redacted"), [(READER, True), (WRITER, False)])
+def test_a_read_says_whether_it_hides_the_secret_and_expands_only_on_request(
+    permissions: Authorizer, is_redacted: bool
+) -> None:
+    endpoints = AclEndpoints()
+    token = endpoints.token(policies=[t.ACLLink(endpoints.policy("p").id)])
+    response = endpoints("TokenRead", _by_accessor(token.accessor_id), permissions)
+    assert response.redacted == is_redacted
+    assert not response.expanded_policies
+    assert endpoints("TokenRead", _by_accessor(OTHER_ID), permissions).token is None
+
+
+def _beside_the_branch_shop(datacenter: str = "dc1") -> AclEndpoints:
+    endpoints = AclEndpoints(datacenter)
+    endpoints.server.membership.current = Membership(roles=Roles().with_branch("shop"))
+    endpoints.server.is_branch = datacenter == "shop"
+    return endpoints
+
+
+def test_a_token_can_be_read_as_a_branch_has_it() -> None:
+    endpoints = _beside_the_branch_shop()
+    token = endpoints.token(service_identities=[t.ACLServiceIdentity("web")])
+    copy = endpoints("TokenRead", _by_accessor(token.accessor_id, branch="shop")).token
+    assert copy.secret_id == derive_secret(token.secret_id, "shop", 0)
+    assert endpoints("TokenRead", _by_accessor(OTHER_ID, branch="shop")).token is None
+    with pytest.raises(ProconsulError, match="is not a branch"):
+        endpoints("TokenRead", _by_accessor(token.accessor_id, branch="dc2"))
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "is_replaced"),
+    [("dc1", "dc2", False), ("dc1", "shop", True), ("shop", "dc1", True), ("shop", "shop", False)],
+)
+def test_tokens_are_replaced_only_on_their_way_into_or_out_of_a_branch(
+    source: str, target: str, is_replaced: bool
+) -> None:
+    assert bool(translation_for(_beside_the_branch_shop(source).server, target)) == is_replaced
+
+
+@pytest.mark.parametrize(("requested", "has_local"), [("dc1", True), ("dc2", False)])
+def test_a_secondary_without_tokens_lists_the_primarys_local_ones_only_on_request(
+    requested: str, has_local: bool
+) -> None:
+    request = r.ACLTokenListRequest(datacenter=requested, include_local=True)
+    moved = AclEndpoints("dc2", enable_token_replication=False).prepared("TokenList", request)
+    assert (moved.datacenter, moved.include_local) == ("dc1", has_local)
+
+
+def test_a_token_leaves_the_list_when_it_expires_although_nothing_is_committed() -> None:
+    endpoints = AclEndpoints()
+    endpoints.token(expiration_ttl_ns=HOUR_NS)
+    request = r.ACLTokenListRequest(include_global=True)
+    assert endpoints("TokenList", request).tokens
+    endpoints.now_ns += 2 * HOUR_NS
+    assert not endpoints("TokenList", request).tokens
+
+
+def test_a_bootstrap_returns_the_token_as_it_is_stored(tmp_path: Path) -> None:
+    endpoints = _with_management_policy(tmp_path)
+    token = endpoints("BootstrapTokens", r.ACLBootstrapRequest(), NOBODY)
+    assert token == endpoints.system.rows.token_by_secret(token.secret_id).value
+
+
+@pytest.mark.parametrize(
+    ("has_managed_ca", "has_tokens", "error"),
+    [(True, False, "lost its state"), (True, True, "disabled"), (False, False, "disabled")],
+)
+async def test_a_secondary_refuses_a_bootstrap_and_says_if_it_may_have_lost_its_state(
+    has_managed_ca: bool, has_tokens: bool, error: str
+) -> None:
+    endpoints = AclEndpoints("dc2")
+    endpoints.server.config.agent_ca.enabled = has_managed_ca
+    if has_tokens:
+        command = r.ACLTokenBatchSetRequest([t.ACLToken(OTHER_ID, "secret")])
+        await endpoints.server.apply(MessageType.ACL_TOKEN_SET, command)
+    with pytest.raises(ProconsulError, match=error):
+        await AclBootstrap(endpoints.system).bootstrap(r.ACLBootstrapRequest(), Call(NOBODY, None))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import given
@@ -86,10 +87,10 @@ class Secondary(AclInMemory):
         match method:
             case methods.ACL_POLICY_LIST:
                 stubs = [t.stub_of(row, t.ACLPolicyListStub) for row in self.policies]
-                return r.ACLPolicyListResponse(policies=stubs, **index)
+                return r.ACLPolicyListResponse(policies=stubs or None, **index)
             case methods.ACL_POLICY_BATCH_READ:
                 rows = [row for row in self.policies if row.id in request.policy_ids]
-                return r.ACLPolicyBatchResponse(policies=rows, **index)
+                return r.ACLPolicyBatchResponse(policies=rows or None, **index)
             case methods.ACL_TOKEN_LIST:
                 return r.ACLTokenListResponse(
                     tokens=[t.stub_of(row, t.ACLTokenListStub) for row in self.tokens], **index
@@ -254,3 +255,40 @@ async def test_a_token_that_is_deleted_before_it_is_read_is_left_out() -> None:
     secondary: Any = Secondary()
     secondary.tokens = None
     assert not await ReplicatedTokens(secondary.server).whole([_id(1)], (), "replication")
+
+
+async def test_a_primary_may_send_null_for_an_empty_list_of_policies() -> None:
+    secondary = Secondary()
+    policies = ReplicatedPolicies(secondary.server)
+    assert await policies.listed(0, "replication") == (7, ())
+    assert await policies.whole([_id(1)], (), "replication") == []
+
+
+def test_a_token_with_an_empty_name_equals_one_without_a_name() -> None:
+    version = ReplicatedTokens(Secondary().server).version
+    assert version(t.ACLToken(name="")) == version(t.ACLToken()) != version(t.ACLToken(name="a"))
+
+
+@pytest.mark.parametrize(
+    ("fields", "warnings"),
+    [
+        ({}, 0),
+        ({"name": "a"}, 1),
+        ({"rules": "#"}, 1),
+        ({"templated_policies": [t.ACLTemplatedPolicy("builtin/dns")]}, 1),
+    ],
+)
+def test_beside_consul_a_warning_appears_only_if_a_token_loses_a_field(
+    fields: dict[str, Any], warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    server = Secondary().server
+    server.raft_servers = lambda: mock.Mock(**{"has.return_value": False})
+    _, command = ReplicatedTokens(server).upsert([t.ACLToken(**fields)])
+    assert command.tokens == [t.ACLToken()]
+    assert len(caplog.records) == warnings
+
+
+async def test_a_policy_that_keeps_its_name_is_not_renamed_in_between() -> None:
+    server = Secondary().server
+    await server.apply(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([_policy(1)]))
+    assert ReplicatedPolicies(server).displaced([_policy(1, rules="# new")]) == []

@@ -177,3 +177,8 @@ def test_a_revoked_token_is_not_copied() -> None:
         Membership.of(machine, row, Revocation(Revoked.TOKEN, row.id)), policies=[EVERYWHERE]
     )
     assert acls.token(token) is None
+
+
+def test_a_legacy_token_gets_no_copy_until_it_has_an_accessor() -> None:
+    view, token = _stored(policies=[EVERYWHERE])
+    assert view.token(replace(token, accessor_id="")) is None

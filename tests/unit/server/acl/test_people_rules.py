@@ -35,6 +35,7 @@ from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.mesh.ca import people
 from proconsul.mesh.ca.anchors import AnchorSources, AnchorView, anchors_of
 from proconsul.mesh.ca.requesters import NAME_CHARS_MAX, NAMES_MAX, with_certified_name
+from proconsul.server.acl.people import note_token
 from tests.support.listed_machines import leader_with
 from tests.support.single_server import call, error_of, leading_server, new_token
 from tests.unit.server.acl.test_method_permissions import NEEDS
@@ -233,3 +234,35 @@ def test_a_branchs_cutoff_is_no_removal() -> None:
         "ada",
         "",
     ]
+
+
+@pytest.mark.parametrize(
+    ("description", "has_managed_ca", "noted"),
+    [("person ada", True, ["ada"]), ("person ada", False, []), ("a service", True, [])],
+)
+async def test_only_the_token_of_a_person_is_noted_and_only_with_the_managed_ca(
+    description: str, has_managed_ca: bool, noted: list[str]
+) -> None:
+    leader = await leader_with(agent_ca_enabled=has_managed_ca)
+    await note_token(leader, ACLToken(description=description))
+    assert [note.name for note in leader.store.metadata.all(CERTIFIED_PEOPLE).value] == noted
+
+
+async def test_a_new_token_adds_to_the_note_of_a_person() -> None:
+    leader = await leader_with()
+    await leader.put_record(CERTIFIED_PEOPLE, CertifiedPerson("ada", ("db",)), "ada")
+    await note_token(leader, ACLToken(description="person ada", raw_create_time=raw_time(7)))
+    note = leader.store.metadata.get(CERTIFIED_PEOPLE, "ada").value
+    assert note == CertifiedPerson("ada", ("db",), signed_in_ns=7)
+
+
+async def test_a_removal_covers_a_noted_sign_in_that_a_fast_clock_has_dated() -> None:
+    async with leading_server() as server:
+        future_ns = server.context.unix_ns() + 3600 * 10**9
+        note = CertifiedPerson("ada", ("db",), signed_in_ns=future_ns)
+        await server.context.put_record(CERTIFIED_PEOPLE, note, "ada")
+        (listed,) = (await call(server, "People.List")).people
+        assert listed.identities == ("db",)
+        await call(server, "People.Remove", name="ada")
+        assert removals_of(server.context.membership.current, "ada").latest_ns == future_ns
+        assert not (await call(server, "People.List")).people

@@ -36,9 +36,10 @@ class World:
         settings = AclSettings(
             enabled=True, default_policy="deny", enable_token_replication=replicates
         )
+        self.source = StoreSource(self.fsm.store, settings, self._unix_ns, is_primary=is_primary)
         self.resolver = TokenResolver(
             settings,
-            StoreSource(self.fsm.store, settings, self._unix_ns, is_primary=is_primary),
+            self.source,
             Environment(
                 "dc1" if is_primary else "dc2", "dc1", self._call,
                 lambda _name, work: asyncio.get_running_loop().create_task(work),
@@ -134,3 +135,50 @@ def test_rules_that_cannot_be_read_are_an_error_of_their_policy() -> None:
     world.token("s", policies=[ACLLink(P1)])
     with pytest.raises(RulesError, match='failed to parse "p": Invalid acl policy: "nonsense"'):
         world.resolver.known("s")
+
+
+def test_the_empty_secret_is_not_the_token_of_servers_that_have_none() -> None:
+    assert World().source.token("") == (True, None)
+
+
+def test_the_source_withholds_an_expired_token() -> None:
+    world = World()
+    world.token("s", raw_expiration_time=raw_bytes(encode_time(NOW_NS - 1)))
+    assert world.source.token("s") == (True, None)
+
+
+def test_a_secondary_trusts_the_absence_of_a_policy_once_it_has_copied_any() -> None:
+    world = World(is_primary=False)
+    assert world.source.policy("missing") == (False, None)
+    world.policy("")
+    assert world.source.policy("missing") == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("is_primary", "secrets", "is_needed"),
+    [(True, ["anonymous"], True), (True, ["anonymous", "s"], False), (False, ["anonymous"], False)],
+)
+def test_only_a_primary_with_nothing_but_the_anonymous_token_needs_a_bootstrap(
+    is_primary: bool, secrets: list[str], is_needed: bool
+) -> None:
+    world = World(is_primary=is_primary)
+    for secret in secrets:
+        world.token(secret)
+    assert world.source.needs_bootstrap() == is_needed
+
+
+def test_no_bootstrap_is_suggested_after_the_first_one_even_if_its_token_is_deleted() -> None:
+    world = World()
+    world.token("anonymous")
+    world.apply(MessageType.ACL_BOOTSTRAP, r.ACLTokenBootstrapRequest(ACLToken("first", "s")))
+    world.apply(MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(["first"]))
+    assert not world.source.needs_bootstrap()
+
+
+def test_the_first_token_affects_all_secrets_and_a_later_one_only_its_own() -> None:
+    world = World(is_primary=False, replicates=True)
+    affected: list[set[str] | None] = []
+    for secret in ("first", "later"):
+        world.source.on_change(affected.append)
+        world.token(secret)
+    assert affected == [None, {"later"}]

@@ -16,12 +16,16 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError, UnknownCheckError, UnknownServiceError
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as kv
+from proconsul.domain.kv.session import Session
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
+from tests.support.configs import changed
 from tests.support.endpoint_support import Only, ServerInMemory, authorizer_for, registration
 
 WEB = 'service "web" { policy = "write" }'
@@ -458,3 +462,48 @@ def test_a_transaction_may_check_and_read_a_service_that_it_creates(server: Serv
     )
     response = applied(server, authorizer_for(WEB), *ops)
     assert (errors_of(response), len(response.results)) == ([], 3)
+
+
+@pytest.mark.parametrize("has_managed_ca", [False, True])
+def test_announcing_a_server_needs_the_node_only_with_the_managed_ca(
+    server: ServerInMemory, has_managed_ca: bool
+) -> None:
+    server.config = changed(server.config, agent_ca_enabled=has_managed_ca)
+    request = registration(
+        node="far", skip_node_update=True, service=c.NodeService(service="consul")
+    )
+    rules = 'service "consul" { policy = "write" }'
+    assert is_registered(server, rules, request) != has_managed_ca
+
+
+@pytest.mark.parametrize("configured", ["edge", "other"])
+def test_a_gateway_may_repeat_the_raw_settings_of_its_own_service_defaults(
+    server: ServerInMemory, configured: str
+) -> None:
+    upstreams = {"Defaults": {"EnvoyClusterJSON": "{}"}}
+    entry = from_map({"Kind": "service-defaults", "Name": configured, "UpstreamConfig": upstreams})
+    command = ConfigEntryRequest(op="upsert", datacenter="dc1", entry=entry)
+    run_blocking(server.apply(MessageType.CONFIG_ENTRY, command))
+    proxy = c.ConnectProxyConfig(config={"envoy_cluster_json": "{}"})
+    gateway = c.NodeService(service="edge", kind=c.INGRESS_GATEWAY, port=1, proxy=proxy)
+    request = registration(node="far", skip_node_update=True, service=gateway)
+    rules = 'service "edge" { policy = "write" }'
+    assert is_registered(server, rules, request) == (configured == "edge")
+
+
+def test_a_read_by_id_cannot_tell_a_hidden_node_from_a_missing_one(server: ServerInMemory) -> None:
+    near = authorizer_for('node "near" { policy = "read" }')
+    hidden, missing = (
+        read(server, near, node("get", node="near", id=node_id))
+        for node_id in (ID, ID.replace("1", "2"))
+    )
+    assert errors_of(hidden) == errors_of(missing) != []
+
+
+def test_deleting_a_missing_session_needs_the_permission_for_the_named_node(
+    server: ServerInMemory,
+) -> None:
+    op = txn.TxnOp(session=txn.TxnSessionOp("delete", Session(id=ID, node="far")))
+    assert DENIED in str(errors_of(applied(server, authorizer_for(WEB), op)))
+    allowed = authorizer_for('session "far" { policy = "write" }')
+    assert DENIED not in str(errors_of(applied(server, allowed, op)))

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from itertools import product
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from proconsul.acl.filtering import AclFilter
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv.txn import TxnKVOp, TxnOp
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call
+from proconsul.server.kv.hidden_keys import HiddenKeys
+from proconsul.state.watch import Watch
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_model import LEVELS, AclModel
 from tests.support.endpoint_support import ServerInMemory
@@ -139,3 +143,24 @@ async def test_a_lock_with_a_malformed_session_does_not_reach_the_log() -> None:
     with pytest.raises(ProconsulError, match="UUID must be 36 characters"):
         await _call(server, model, "KVS.Apply", op="lock", dir_ent=entry)
     assert server.index == index
+
+
+async def test_the_key_of_a_folder_itself_is_not_reported_as_hidden() -> None:
+    server = await _fill(ServerInMemory())
+    model = AclModel("key", [(False, "b", "deny")], default_allow=True)
+    assert not (await _call(server, model, "KVS.List", key="a/", token="t")).is_filtered
+
+
+@pytest.mark.parametrize("hidden", ["a/b", "b"])
+async def test_a_cached_listing_lasts_until_its_last_hidden_key_is_deleted(hidden: str) -> None:
+    server = await _fill(ServerInMemory())
+    model = AclModel("key", [(False, hidden, "deny")], default_allow=True)
+    keys = HiddenKeys(server.store, "a/", AclFilter(model.authorizer, "t"))
+    for key in ("a/", "a/b", "a/b/c"):
+        keys.shows(key)
+    watch = mock.Mock(Watch)
+    keys.watched(watch)
+    (is_current,) = watch.cached_while.call_args.args
+    assert is_current()
+    await server.apply(MessageType.KVS, KVSRequest(op="delete", dir_ent=DirEntry.of(hidden)))
+    assert is_current() == (hidden == "b")
