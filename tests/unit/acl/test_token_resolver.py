@@ -577,3 +577,16 @@ async def test_a_server_does_not_believe_others_that_acls_are_off() -> None:
     world.servers.failure = remote_error(errors.AclDisabledError.MESSAGE)
     assert not await world.reads()
     assert world.resolver.enabled
+
+
+async def test_a_role_may_have_only_identities() -> None:
+    world = World()
+    world.servers.roles["r"] = ACLRole(id="r", service_identities=[ACLServiceIdentity("web")])
+    world.servers.tokens["s"] = ACLToken(roles=[ACLLink("r")])
+    assert (await world.resolver.resolve("s")).service_write("web")
+
+
+async def test_the_empty_secret_is_anonymous_in_another_datacenter_too() -> None:
+    world = World()
+    world.servers.tokens["anonymous"] = TOKEN
+    assert (await world.resolver.resolve_in("dc2", "", default_allow=False)).key_read("k")

@@ -201,3 +201,10 @@ async def test_replication_offers_the_primary_only_the_valid_tokens_that_it_has_
         methods.MACHINES_RETURN_TOKENS, LostTokens("replication", secrets=("secret",))
     )
     assert leader.call.call_args_list == ([offer] if is_offered else [])
+
+
+async def test_a_new_description_does_not_free_the_unlisted_token_of_a_machine() -> None:
+    leader = await leader_with(WEB)
+    await store_token(leader, "secret", OLDER_BUILD)
+    await before_write(leader, replace(stored(leader), description="mine"), None)
+    assert leader.membership.ledger.listed("secret").node == WEB.node

@@ -30,6 +30,7 @@ from proconsul.server.acl import endpoints as acl
 from proconsul.server.acl.bootstrap import RESET_FILE, AclBootstrap
 from proconsul.server.acl.branch_view import translation_for
 from proconsul.server.acl.source import StoreSource, store_source
+from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX
 from proconsul.settings.acl import AclSettings
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
@@ -639,3 +640,17 @@ async def test_a_secondary_refuses_a_bootstrap_and_says_if_it_may_have_lost_its_
         await endpoints.server.apply(MessageType.ACL_TOKEN_SET, command)
     with pytest.raises(ProconsulError, match=error):
         await AclBootstrap(endpoints.system).bootstrap(r.ACLBootstrapRequest(), Call(NOBODY, None))
+
+
+def test_a_token_may_have_exactly_the_longest_life() -> None:
+    endpoints = AclEndpoints()
+    assert endpoints.token(raw_expiration_time=raw_time(NOW_NS + TOKEN_LIFE_NS_MAX))
+    with pytest.raises(ProconsulError, match="cannot be more than"):
+        endpoints.token(raw_expiration_time=raw_time(NOW_NS + TOKEN_LIFE_NS_MAX + 1))
+
+
+def test_the_callers_token_is_resolved_for_a_read_by_accessor_but_not_for_one_by_secret() -> None:
+    """A read by secret is how agents resolve tokens, and the secret is its own proof."""
+    resolves = EndpointTable(acl.endpoints(AclInMemory().system))[methods.ACL_TOKEN_READ].resolves
+    assert resolves(_by_accessor(OTHER_ID))
+    assert not resolves(r.ACLTokenGetRequest(token_id="secret", token_id_type=t.ID_SECRET))
