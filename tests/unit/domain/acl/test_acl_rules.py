@@ -158,5 +158,5 @@ def test_a_level_does_not_win_over_another_spelling_of_itself() -> None:
 
 
 def test_the_warning_about_unknown_keys_names_them_and_their_effect() -> None:
-    assert 'neither allow nor deny anything: "servise"' in PolicyRules(unknown=("servise",)).warning
+    assert 'neither allow nor deny anything: "widget"' in PolicyRules(unknown=("widget",)).warning
     assert not PolicyRules().warning
