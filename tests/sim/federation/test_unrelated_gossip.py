@@ -78,7 +78,9 @@ def test_a_surviving_client_follows_a_new_cluster(
     federation.sleep(pause_s)
     for server in servers:
         server.power_on()
-    federation.until(client.is_ready, 70)
+    # Without a pause, the client never sees its servers fail, and learns of the change only by push/pull.
+    # The first comes within 60 s of its start, and it may need two more. Thirty seeds took 33 to 104 s.
+    federation.until(client.is_ready, 70 if pause_s else 130)
     federation.sleep(10)
     assert client.get("/v1/agent/self")["Member"]["Tags"]["client_of"] != before
     assert alive(client) == alive(servers[0]) == set(federation.machines)

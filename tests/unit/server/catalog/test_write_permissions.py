@@ -74,6 +74,10 @@ def read(server: ServerInMemory, permissions: Authorizer, *ops: txn.TxnOp) -> An
     return run_blocking(handler(txn.TxnReadRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
 
 
+def store_entry(server: ServerInMemory, command: ConfigEntryRequest) -> None:
+    run_blocking(server.apply(MessageType.CONFIG_ENTRY, command))
+
+
 def _of_service(name: str) -> o.ServiceSpecificRequest:
     return o.ServiceSpecificRequest(service_name=name)
 
@@ -482,8 +486,7 @@ def test_a_gateway_may_repeat_the_raw_settings_of_its_own_service_defaults(
 ) -> None:
     upstreams = {"Defaults": {"EnvoyClusterJSON": "{}"}}
     entry = from_map({"Kind": "service-defaults", "Name": configured, "UpstreamConfig": upstreams})
-    command = ConfigEntryRequest(op="upsert", datacenter="dc1", entry=entry)
-    run_blocking(server.apply(MessageType.CONFIG_ENTRY, command))
+    store_entry(server, ConfigEntryRequest(op="upsert", datacenter="dc1", entry=entry))
     proxy = c.ConnectProxyConfig(config={"envoy_cluster_json": "{}"})
     gateway = c.NodeService(service="edge", kind=c.INGRESS_GATEWAY, port=1, proxy=proxy)
     request = registration(node="far", skip_node_update=True, service=gateway)
