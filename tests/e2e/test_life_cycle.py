@@ -106,7 +106,7 @@ def _upgrade(machine: Machine) -> None:
     assert machine.types("systemctl show -P MainPID proconsul") == agent
     assert NEW not in machine.types("proconsul status; getent hosts consul.service.consul")
     machine.types("dpkg --configure proconsul", SLOW_S)
-    until_seen(machine, "proconsul status", f"version {NEW}", HEAL_S)
+    until_seen(machine, "proconsul status", f"proconsul {NEW}", HEAL_S)
     assert machine.types(pids) == envoys
 
 
@@ -312,6 +312,6 @@ def _upgrade_under_lookups(machine: Machine) -> float:
     lookup = "timeout 0.3 getent hosts consul.service.consul > /dev/null && date +%s.%N"
     machine.types(f"while sleep 0.1; do {lookup}; done > answered &")
     machine.types(STEPS["upgrade"], SLOW_S)
-    until_seen(machine, "proconsul status", f"version {NEW}.*Everything works", HEAL_S)
+    until_seen(machine, "proconsul status", f"proconsul {NEW}.*Everything works", HEAL_S)
     times = re.findall(r"(?m)^[\d.]+$", machine.types("sleep 1; kill $!; cat answered"))
     return max(float(later) - float(earlier) for earlier, later in pairwise(times))
