@@ -99,7 +99,13 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
 
         world.start_envoy(world.gateways("dc2")[0])
         settles(lambda: has_forgotten_dc3(world, "dc2"))
-        assert "dc3" not in settles(lambda: run(world, "matrix"))
+
+        @settles
+        def only_the_upstream_of_dc3_is_reported() -> None:
+            matrix = run(world, "matrix", status=1)
+            assert "service-missing: in-dc3 has no instance" in matrix
+            assert matrix.count("severity:") == 1
+            assert "dc3" not in matrix.replace("in-dc3", "")
 
         run(world, "remove", "-undo", "dc3")
         goes.reaches("in-dc1", "in-dc1")
@@ -109,6 +115,7 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
             return
         root = mesh.active_root("dc1")
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        argv = world.network.command(stays.host, ["sh", "-c", report.rpartition("  $ ")[2]])
+        last_command = report.rpartition("  $ ")[2].splitlines()[0]
+        argv = world.network.command(stays.host, ["sh", "-c", last_command])
         subprocess.run(argv, env={"PATH": path, "CONSUL_HTTP_TOKEN": acl.master}, check=True)
         assert mesh.active_root("dc1") != root, "the last printed command rotates the mesh's CA"
