@@ -36,7 +36,6 @@ def _has_connected(admin: Api, times: int) -> None:
     settles(is_connected)
 
 
-@pytest.mark.nightly
 def test_rotation_and_renewal_lose_no_call(worlds: Worlds) -> None:
     with worlds(managed_spec(2, 1, ttl="30s")) as world:
         proof.whole(world)

@@ -30,7 +30,7 @@ from tests.e2e.stolen_server import StolenServer
 from tests.e2e.typed_machines import only_gateways, some_machines
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci, pytest.mark.timeout(600)]
 
 BOTH = "server,gateway"
 LEDGER = """python3 -c '
@@ -76,7 +76,9 @@ def _add_service(node: Node, arguments: str) -> None:
     node.run(f"(unset CONSUL_HTTP_TOKEN; proconsul {command} >> sidecars.log 2>&1 &)")
 
 
-@pytest.fixture(params=["", "-outbound-only"], ids=["direct", "tunnel"])
+@pytest.fixture(
+    params=["", pytest.param("-outbound-only", marks=pytest.mark.nightly)], ids=["direct", "tunnel"]
+)
 def sites(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Sites]:
     peers.namespaces()
     with some_machines(tmp_path, range(1, 5), only_gateways((1, 2), (3,), (4,))) as shells:
@@ -208,6 +210,7 @@ def _passes_as(thief: StolenServer, datacenter: str, service: str) -> bool:
     return False
 
 
+@pytest.mark.nightly
 def test_a_branch_poses_as_nobody_else_and_a_removal_ends_the_calls_of_both(sites: Sites) -> None:
     for datacenter, service in (("dc1", "payments"), ("shop7", "payments"), ("dc2", "till")):
         assert not _passes_as(sites.branch, datacenter, service)

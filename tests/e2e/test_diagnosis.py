@@ -13,7 +13,7 @@ from tests.e2e.e2e_support import settles
 from tests.e2e.fault_site import SPEC, Site
 from tests.e2e.fault_table import COMMON, Fault, all_works, prove, shift_clock
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
 
 
 @pytest.fixture(scope="module")
@@ -23,6 +23,7 @@ def site(worlds: Worlds) -> Iterator[Site]:
         yield site
 
 
+@pytest.mark.nightly
 def test_a_secondary_counts_its_one_gateway_once(site: Site) -> None:
     @settles
     def both_rows_have_one() -> None:
@@ -30,11 +31,16 @@ def test_a_secondary_counts_its_one_gateway_once(site: Site) -> None:
         assert done.stdout.count(" 1 of 1 work ") == 2, done.stdout
 
 
-@pytest.mark.parametrize("fault", COMMON, ids=Fault.name)
+@pytest.mark.parametrize(
+    "fault",
+    [COMMON[0], *(pytest.param(fault, marks=pytest.mark.nightly) for fault in COMMON[1:])],
+    ids=Fault.name,
+)
 def test_the_cause_is_named_and_the_remedy_works(site: Site, fault: Fault) -> None:
     prove(site, fault)
 
 
+@pytest.mark.nightly
 def test_calls_recover_by_themselves_after_the_clocks_were_200_days_ahead(site: Site) -> None:
     servers = site.world.host("dc1-s1"), site.world.host("dc2-s1")
     for server in servers:

@@ -10,7 +10,7 @@ from proconsul.testing.worlds import AclSpec, Worlds, world_spec
 from tests.e2e.e2e_support import command, gateways_pass, measured, settles, status_shows
 from tests.e2e.role_changes import hosts_of
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 def test_the_former_primary_is_fenced_and_reports_what_it_accepted(worlds: Worlds) -> None:

@@ -12,7 +12,7 @@ from tests.e2e.e2e_support import settles
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
 from tests.support import peers
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```\n(?:\n```\n(.*?)```)?", re.DOTALL)
@@ -37,7 +37,13 @@ def _prints(machine: Machine, commands: str, shown: str) -> None:
     settles(all_is_printed)
 
 
-@pytest.mark.parametrize("page", ["tutorials/getting-started.md", "how-to/manual-setup.md"])
+@pytest.mark.parametrize(
+    "page",
+    [
+        "tutorials/getting-started.md",
+        pytest.param("how-to/manual-setup.md", marks=pytest.mark.nightly),
+    ],
+)
 def test_the_tutorial_does_what_it_says(tmp_path: Path, page: str) -> None:
     peers.namespaces()
     peers.envoy()
