@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -67,7 +68,7 @@ class GroupReader:
         self.changed = Signal()
         unused: Any = None
         self.tokens: Any = SimpleNamespace(enabled=False)
-        routes = MemberRoutes(self._respond, lambda _: False, unused, scope)
+        routes = MemberRoutes(self._respond, lambda _: False, unused, scope, -math.inf)
         self._reads = reads.GroupReads(server, routes, self.tokens, unused)
 
     async def change(self, **responses: Any) -> None:
