@@ -86,8 +86,11 @@ def run(target: str, stages: Sequence[Stage]) -> int:
     """Prints progress, each command's output when it ends, and one last line. Returns the exit status."""
     with tempfile.TemporaryDirectory() as directory:
         report = StageReport(target, Path(directory))
-        for stage in stages:
-            run_queues(stage, report.start, report.finish, report.show_progress)
+        try:
+            for stage in stages:
+                run_queues(stage, report.start, report.finish, report.show_progress)
+        finally:
+            report.show_failures()
         return report.conclude()
 
 
@@ -137,11 +140,14 @@ class StageReport:
             counts = results.format_counts(results.read(self._journal))
             print(f"{self._target}: {counts} after {self._stopwatch}; running {', '.join(running)}")
 
-    def conclude(self) -> int:
-        recorded = results.read(self._journal)
-        for result in recorded:
+    def show_failures(self) -> None:
+        """Names the failed tests. After an interrupt, nothing else does."""
+        for result in results.read(self._journal):
             if result.outcome == "failed":
                 print(f"{self._target}: failed: {result.test}")
+
+    def conclude(self) -> int:
+        recorded = results.read(self._journal)
         verdict = f"FAILED in {', '.join(self._failed)}" if self._failed else "passed"
         if not recorded and not self._failed:
             verdict = "FAILED, because no test was selected"
