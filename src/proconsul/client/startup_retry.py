@@ -12,8 +12,8 @@ from typing import TypeVar
 
 from proconsul.client.errors import AgentAbsentError
 from proconsul.domain import errors
+from proconsul.domain.error_decoder import GroupNameError
 from proconsul.util.command_errors import CommandError
-from proconsul.util.defaults import IS_A_GROUP
 
 T = TypeVar("T")
 
@@ -83,7 +83,7 @@ class StartupRetry:
 
     def _awaited(self, error: BaseException) -> str | None:
         """Returns what to wait for, or None if the error is final."""
-        if IS_A_GROUP in str(error):
+        if isinstance(error, GroupNameError):
             return None
         if isinstance(error, errors.AclNotFoundError):
             self._permissions_may_come = True

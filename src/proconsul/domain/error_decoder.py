@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import TypeVar, cast
 
 from proconsul.domain import errors
+from proconsul.util.defaults import IS_A_GROUP
 from proconsul.util.errors import ProconsulError, RemoteError
 
 ErrorT = TypeVar("ErrorT", bound=Exception)
@@ -74,6 +75,10 @@ class SilentMembersError(ProconsulError):
     """Some members of a gossip pool did not respond to a query about its keyring."""
 
 
+class GroupNameError(ProconsulError):
+    """A request names a group of datacenters where only a datacenter can stand."""
+
+
 _CALLING = "rpc error making call: "
 """A server of Consul puts this before the error of a call that it has forwarded."""
 
@@ -115,6 +120,7 @@ _TRAITS: dict[type[ProconsulError], str] = {
     GossipKeyError: "No installed keys could decrypt the message",
     GossipEncryptionError: "[Rr]emote state is",
     SilentMembersError: "nodes reported success",
+    GroupNameError: IS_A_GROUP,
 }
 """These have no fixed message. An error also gets each class whose pattern it contains, except a denial."""
 

@@ -51,4 +51,4 @@ ADMIN_PORT_KEY = "x-proconsul-admin-port"
 DNS_LOOKUP_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})
 """The labels that say what a name in DNS looks up."""
 IS_A_GROUP = "is a group of datacenters"
-"""Commands recognise by these words that a group was used in place of a datacenter."""
+"""By these words, `GroupNameError` is recognised in the message of an agent."""

@@ -10,6 +10,7 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
+from proconsul.domain.error_decoder import GroupNameError
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -254,7 +255,7 @@ def _refuse_group(client: Client, row: DeclaredUpstream) -> None:
     try:
         client.status.leader(dc=row.datacenter)
     except ApiError as error:
-        if IS_A_GROUP in error.body:
+        if isinstance(error, GroupNameError):
             raise CommandError(
                 f"The upstream {row.label} cannot work, because {row.datacenter} {IS_A_GROUP},"
                 f" which routes no calls: {USE_FAILOVER}"

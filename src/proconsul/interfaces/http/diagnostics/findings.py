@@ -7,6 +7,7 @@ import time
 from proconsul.diagnostics.sites.exposition import expose_findings
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.diagnosis.site_report import FindingsRequest
+from proconsul.domain.error_decoder import GroupNameError, is_error
 from proconsul.domain.errors import NoPathToDatacenterError, UnknownMethodError
 from proconsul.domain.mesh.config_entries.datacenter_group import NAME_A_MEMBER
 from proconsul.interfaces.http.api import HttpApi
@@ -33,7 +34,7 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     try:
         report = await api.agent.rpc(methods.FEDERATION_FINDINGS, request)
     except NoPathToDatacenterError as error:
-        if IS_A_GROUP in str(error):
+        if is_error(str(error), GroupNameError):
             raise refused(f"{request.site} {IS_A_GROUP}: {NAME_A_MEMBER}") from None
         raise refused(
             f"{api.config.datacenter} gets no findings of a site {plain_name(request.site)}:"
