@@ -33,7 +33,7 @@ from wheels import (
 HERE = ROOT / "packaging"
 SYSTEM_PYTHON = Path("/usr/bin/python3")
 PREFIX = "usr/lib/proconsul"
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 """Debian's names of the architectures, and those of wheels and RPM."""
 PACKAGERS = {"deb": "dpkg-deb", "rpm": "rpmbuild"}

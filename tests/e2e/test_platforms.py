@@ -160,7 +160,7 @@ def test_the_previous_package_is_upgraded_and_restored(
         assert not machine.types("find /usr -name '*consul*'")
 
 
-@pytest.mark.parametrize("python", ["python3.12", "python3.14"])
+@pytest.mark.parametrize("python", ["python3.12", "python3.14", "python3.15"])
 def test_the_demo_passes_with_a_python_that_debian_lacks(
     tmp_path: Path, packages: Path, python: str
 ) -> None:
