@@ -31,12 +31,12 @@ def minor_release(version: str) -> tuple[int, ...]:
 def mentions_of(releases: list[str]) -> re.Pattern[str]:
     """Matches `0.2.0` and `release 0.2`, but no address, and not `0.2 s` or `memberlist 0.2.2`.
 
-    `0.3.0 or later` is a requirement, and not a fallback.
+    `0.3.0 or later` is a requirement, and not a fallback. `version=0.4.0` is a parameter of a media type.
     """
     full = "|".join(map(re.escape, releases))
     short = "|".join(re.escape(release.rpartition(".")[0]) for release in releases)
     return re.compile(
-        rf"((?<![\d.])({full})|(Release|release|proconsul) ({short}))(?!\.?\d| or later)"
+        rf"((?<![\d.=])({full})|(Release|release|proconsul) ({short}))(?!\.?\d| or later)"
     )
 
 
