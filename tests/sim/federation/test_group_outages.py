@@ -1,4 +1,4 @@
-"""What the readers of a group notice of a restart, and of an outage that came before them (ADR 99)."""
+"""What the readers of a group notice of a restart, of a promotion, and of an outage that came before them (ADR 99)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from proconsul.federation.groups.follower import MemberLink
 from tests.sim.federation.layouts import member_and_branch, starts_from
 from tests.sim.federation.test_groups import WEB, WITH_BRANCHES, await_places, define
 from tests.support.simulation.federation import Federation
-from tests.support.simulation.groups import Watcher, missing, places, register
+from tests.support.simulation.groups import Watcher, group_entry, missing, places, register
 from tests.support.simulation.replicas import server_of
 
 pytestmark = [starts_from(member_and_branch), pytest.mark.ci]
@@ -36,6 +36,26 @@ def test_watchers_at_a_client_outlast_a_restart_of_its_only_server(
         assert [response.body for _, response in watcher.responses if not response] == []
         assert [missing(response) for _, response in watcher.responses if missing(response)] == []
         await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc2/n2", "dc3/n1", within_s=5)
+
+
+def test_watchers_lose_no_row_in_a_promotion_and_follow_the_new_primarys_edits(
+    federation: Federation,
+) -> None:
+    define(federation, **WITH_BRANCHES)
+    t1 = federation["t1"]
+    watchers = [Watcher(federation[name], WEB) for name in ("c1", "t1")]
+    for watcher in watchers:
+        await_places(watcher, federation, "dc1/n1", "dc2/n1", "dc3/n1", within_s=10)
+        watcher.responses[:-1] = []
+    federation.promote("dc2")
+    federation.sleep(30)
+    for watcher in watchers:
+        seen = {tuple(places(response.json())) for _, response in watcher.responses}
+        assert seen == {("dc1/n1", "dc2/n1", "dc3/n1")}
+    t1.put("/v1/config", group_entry())
+    register(federation["s1"], node="n2")
+    for watcher in watchers:
+        await_places(watcher, federation, "dc1/n1", "dc1/n2", "dc2/n1", within_s=10)
 
 
 def test_a_server_that_has_just_started_waits_for_its_route_to_a_member(
