@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -56,8 +55,6 @@ def test_the_tutorial_does_what_it_says(tmp_path: Path, page: str) -> None:
                 continue
             if shown:
                 _prints(machine, commands, shown)
-            elif name == "why":  # It only looks, and the new sidecar's check has yet to pass.
-                settles(partial(machine.types, commands))
             else:
                 machine.types(commands)
             if name == "start":

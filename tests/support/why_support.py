@@ -121,10 +121,12 @@ class TwoDatacenters:
         for server in (self.dc1, self.dc2):
             run_blocking(server.apply(MessageType.FEDERATION_STATE, request))
 
-    def why(self, source: str = "web", datacenter: str = "dc1", upstream: str = "") -> Report:
-        """Asks an agent of dc1 about calls to `api`."""
+    def why(
+        self, source: str = "web", datacenter: str = "dc1", upstream: str = "", home: str = ""
+    ) -> Report:
+        """Asks an agent of dc1 about calls to `api`. With `home="dc1"`, it also measures."""
         call = facts.MeshCall(source, "api", datacenter, upstream)
-        known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW)
+        known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW, home)
         report = run_blocking(collector.explain(known, "secret", self.rpc))
         assert not known.missing
         assert (report.problem is None) == (report.verdict == "works")

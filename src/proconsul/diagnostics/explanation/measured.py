@@ -26,7 +26,7 @@ from proconsul.diagnostics.explanation.trust import trusted_roots
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
-from proconsul.domain.catalog.types import CONNECT_PROXY
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import callers, calls, intentions, routes
 from proconsul.domain.diagnosis.findings import Finding
@@ -274,6 +274,21 @@ def _gateways(facts: Facts, datacenter: str) -> list[Address]:
 def _server_name(facts: Facts, service: str, datacenter: str, subset: str = "") -> str:
     roots = facts.roots(facts.call.datacenter).response
     return service_sni(service, datacenter, roots.trust_domain if roots else "", subset=subset)
+
+
+def answers_now(facts: Facts, proxy: CheckServiceNode) -> bool:
+    """Returns True if a proxy of the source shows a valid certificate to this agent.
+
+    The result of its health check is up to one interval old, so it may have started since.
+    """
+    here = facts.call.datacenter
+    roots = trusted_roots(facts, here) if facts.can_measure and facts.home == here else None
+    if not roots or not roots.roots:
+        return False
+    pem = "\n".join(root.root_cert for root in roots.roots)
+    name = _server_name(facts, facts.call.source, here)
+    result = facts.handshake(Handshake(proxy.best_address(wan=False), name, pem)).response
+    return result is not None and result.reach is Reach.VERIFIED
 
 
 def _dial(

@@ -16,6 +16,7 @@ from proconsul.diagnostics.explanation.instances import (
     restart_sidecars,
 )
 from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.measured import DIALS_MAX, answers_now
 from proconsul.diagnostics.explanation.peers import hops_from_peer
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
@@ -269,6 +270,7 @@ def _running(facts: Facts, hop: Hop, rows: InstanceRows) -> Hop:
     """A proxy makes calls even if its service is critical, so only checks of its port and agent count."""
     of_all = f"of {len(rows)} proxies of {facts.call.source}"
     down = _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
+    down = [row for i, row in enumerate(down) if i >= DIALS_MAX or not answers_now(facts, row)]
     if down:
         hop = _listed(hop, down)
         conclude = hop.fails if len(down) == len(rows) else hop.depends

@@ -6,11 +6,13 @@ import asyncio
 import subprocess
 import sys
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, diagnosis
+from proconsul.diagnostics.explanation.handshake import HandshakeResult, Reach
 from proconsul.domain import errors
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -67,6 +69,17 @@ def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacente
     assert mesh.outcome(datacenter="dc2") == "fails at source: proxy-down"
     mesh.dc2.sidecar("web", to_api(), node="n2", status="critical", check="alias")
     assert mesh.outcome(datacenter="dc2") == "depends at source: proxy-down"
+
+
+@pytest.mark.parametrize("reach", Reach)
+def test_a_sidecar_that_has_started_since_its_last_check_is_not_called_down(
+    mesh: TwoDatacenters, monkeypatch: pytest.MonkeyPatch, reach: Reach
+) -> None:
+    monkeypatch.setattr(collector, "shake_hands", AsyncMock(return_value=HandshakeResult(reach)))
+    mesh.dc1.sidecar("web", to_api(), status="critical")
+    mesh.dc1.sidecar("api")
+    expected = "works" if reach is Reach.VERIFIED else "fails at source: proxy-down"
+    assert mesh.outcome(home="dc1") == expected
 
 
 def test_sources_that_choose_their_own_route_are_not_evaluated(mesh: TwoDatacenters) -> None:
