@@ -4,7 +4,11 @@ const fs = require("node:fs");
 const vm = require("node:vm");
 
 const [worker, index, ...questions] = process.argv.slice(2);
-const [SETUP, QUERY] = [0, 2];
+// The types of the worker's messages (SearchMessageType in Material for MkDocs)
+const SETUP = 0;
+const QUERY = 2;
+
+// The worker expects the globals of a Web Worker. These stand-ins capture its listener and its responses.
 let listener, response;
 globalThis.self = globalThis;
 globalThis.addEventListener = (_, handler) => (listener = handler);

@@ -17,15 +17,15 @@ SHOWN = 3
 
 
 def build_site(directory: Path) -> None:
-    """Raises `RuntimeError` with the messages of MkDocs, which fails for any warning."""
+    """Builds the site into `directory`. On any warning, raises `RuntimeError` with MkDocs' output."""
     argv = [sys.executable, "-m", "mkdocs", "build", "--site-dir", str(directory)]
-    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise RuntimeError(done.stderr)
+    build = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+    if build.returncode:
+        raise RuntimeError(build.stderr)
 
 
 def search(site: Path, questions: Sequence[str], node: str = "node") -> dict[str, list[str]]:
-    """Returns the first results of each question, such as `how-to/snapshots.html#encrypt-them`."""
+    """Returns each question's first three results, such as `how-to/snapshots.html#encrypt-them`."""
     (worker,) = site.glob("assets/javascripts/workers/search.*.min.js")
     index = site / "search/search_index.json"
     argv = [node, str(ROOT / "scripts/search.js"), str(worker), str(index), *questions]

@@ -1,4 +1,7 @@
-"""Hooks for MkDocs that prepare the index of the site's search. `scripts/search.py` tries the result."""
+"""Hooks for MkDocs that prepare the index of the site's search.
+
+To see the effect of a change, run `python -m scripts.search QUESTION`.
+"""
 
 from __future__ import annotations
 
@@ -26,64 +29,71 @@ WEIGHTS = {
 }
 """The first matching prefix of a page's path gives its weight, so that guides come first."""
 GUIDES = ("tutorials/", "how-to/")
-"""Their sections are also found by the title of the page, such as "Go back" by "Migrating from Consul"."""
+"""In these pages, each section is also tagged with the page's title.
+
+For example, a search for "migrating" finds the section "Go back" of "Migrating from Consul".
+"""
 SECTION_WEIGHT = 1.5
-"""The search counts the top of a page at least twice as much as its sections. This offsets a part of that."""
+"""Boosts sections, because the search scores a page's introduction at least twice as high as them."""
 FILLER_WORDS = (
     "a about all am an and another any are as at be by can cannot could did do does everything for from"
     " get go goes happen has have how i if in into is it let make me much my need no not of on one or our"
     " possible say see should so that the their there this to us use want was we what when where which"
     " will with without would you your"
 )
-FIRST = 100
+BEFORE_SEARCH_PLUGIN = 100
 """The priority that runs a hook before the search plugin handles the same event."""
 
 
 def word_separator() -> str:
-    """Returns the expression at which the search splits both pages and questions into words.
+    """Returns the regular expression at which the search splits both pages and questions into words.
 
     The search takes each word of a question as a prefix, and then applies neither stop words nor a stemmer.
     So the "a" in "add a server" would match every word that begins with that letter, and "upgrading" would
     miss "upgrade". Therefore filler words and common endings count as separators, like punctuation:
-    "How do I encrypt backups?" is searched as "encrypt backup". What remains must not split again, because
-    the page that highlights those words splits them once more.
+    "How do I encrypt backups?" is searched as "encrypt backup". The remaining words must contain no further
+    separator, because the page that highlights them splits them a second time.
     """
     fillers = "|".join(f"[{word[0].upper()}{word[0]}]{word[1:]}" for word in FILLER_WORDS.split())
     punctuation = r"""[\s\-_,:;=()"/?!]+|\.(?!\d)"""
     contractions = r"\b\w+n't\b|'s\b"
+    # Any of these suffixes after four letters, or the plural "s" of a word of three letters
     endings = r"(?<=[a-z]{4})(?:ing|ion|ed|e|s)+\b|(?<=\b\w\w[a-rt-z])s\b"
     return rf"{punctuation}|{contractions}|\b(?:{fillers})(?:s|ed|ing)?\b|{endings}"
 
 
-@event_priority(FIRST)
+@event_priority(BEFORE_SEARCH_PLUGIN)
 def on_config(config: MkDocsConfig) -> None:
     config.plugins["material/search"].config["separator"] = word_separator()
 
 
-@event_priority(FIRST)
+@event_priority(BEFORE_SEARCH_PLUGIN)
 def on_post_build(config: MkDocsConfig) -> None:
-    """Weighs and tags each section. Design records describe the past, so they are left out."""
+    """Sets each section's weight and tags. Design records describe the past, so they are left out."""
     sections = vars(config.plugins["material/search"])["search_index"].entries
     sections[:] = [section for section in sections if not section["location"].startswith("adr/")]
     titles = {section["location"]: section["title"] for section in sections}
-    unused = set(WORDS["places"])
+    unmatched_places = set(WORDS["places"])
     for section in sections:
         place = section["location"].replace(".html", "")
-        unused.discard(place)
+        unmatched_places.discard(place)
         weight = next(weight for prefix, weight in WEIGHTS.items() if place.startswith(prefix))
         section["boost"] = weight * (SECTION_WEIGHT if "#" in place else 1)
-        section["tags"] = _further_words(place, section["title"])
+        section["tags"] = _tags(place, section["title"])
         if "#" in place and place.startswith(GUIDES):
             section["tags"].append(titles.get(section["location"].partition("#")[0], ""))
-    if unused:
-        raise PluginError(f"{WORDS_FILE.name} names pages or sections that do not exist: {unused}")
+    if unmatched_places:
+        raise PluginError(
+            f"{WORDS_FILE.name} names pages or sections that do not exist: {unmatched_places}"
+        )
 
 
-def _further_words(place: str, title: str) -> list[str]:
-    lines = [
+def _tags(place: str, title: str) -> list[str]:
+    """Returns the synonyms of the title's words, and the words listed for the section and its page."""
+    word_lists = [
         synonyms
         for word, synonyms in WORDS["synonyms"].items()
         if re.search(rf"(?i)\b{word}s?\b", title)
     ]
-    lines += [WORDS["places"].get(name, "") for name in {place, place.partition("#")[0]}]
-    return sorted(set(" ".join(lines).split()))
+    word_lists += [WORDS["places"].get(name, "") for name in {place, place.partition("#")[0]}]
+    return sorted(set(" ".join(word_lists).split()))
