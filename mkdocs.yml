@@ -173,7 +173,7 @@ nav:
       - "Sites: trust, route and availability": explanation/sites.md
       - Security model: explanation/security-model.md
       - Simulated federations: explanation/simulation.md
-      - What events cost calls: explanation/calls.md
+      - How deployments and failures affect calls: explanation/calls.md
       - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Decisions: adr/index.md
