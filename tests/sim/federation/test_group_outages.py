@@ -1,4 +1,4 @@
-"""What the readers of a group notice of a restart, of a promotion, and of an outage that came before them (ADR 99)."""
+"""What the readers of a group notice of a restart, a promotion, and an earlier outage (ADR 99)."""
 
 from __future__ import annotations
 
