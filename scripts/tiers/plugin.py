@@ -72,6 +72,9 @@ class ResultRecorder:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._reports.setdefault(report.nodeid, []).append(report)
+        if report.failed and self._options.journal_log:
+            # pytest's own report comes only after the batch, which may take an hour.
+            print(f"\n{report.nodeid} has failed:\n{report.longreprtext}", flush=True)
 
     def pytest_runtest_logfinish(self, nodeid: str) -> None:
         """Records one test. The first one's times include the start of the process and the collection."""
