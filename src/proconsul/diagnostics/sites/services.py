@@ -77,9 +77,23 @@ def _failed_part(parts: InstanceList) -> FailedPart:
     return FailedPart.APPLICATION if failing else FailedPart.SIDECAR
 
 
+def _names(proxy: catalog.CheckServiceNode, route: CallRoute) -> bool:
+    """Returns False if the route is only an implicit upstream of this proxy.
+
+    An intention permits a call, and does not show that anybody makes it. It also applies in all
+    datacenters, so its destination is not missing where it does not run.
+    """
+    config = proxy.service.proxy
+    return config.mode != catalog.TRANSPARENT or any(
+        upstream.destination_name == route.wanted.name
+        and (upstream.datacenter or route.origin) == route.wanted.datacenter
+        for upstream in config.upstreams or ()
+    )
+
+
 def _paths(now: Situation, route: CallRoute) -> Iterator[CallPath]:
     """Targets are sorted, so that a new ranking of datacenters does not change the report."""
-    caller = min(map(source_of, route.callers), default="")
+    caller = min((source_of(row) for row in route.callers if _names(row, route)), default="")
     for path in route.paths:
         tried = set()
         has_fallback = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -84,6 +85,28 @@ def test_an_intention_counts_as_a_call_unless_it_denies() -> None:
         ("service-down", "dc2", "till"),
         ("service-unhealthy", "dc2", "scale"),
     }
+
+
+@pytest.mark.parametrize(
+    ("upstreams", "status", "expected"),
+    [
+        ([], "passing", set()),
+        (["dc2"], "passing", set()),
+        ([""], "passing", {("service-missing", "dc1", "till")}),
+        (["dc3"], "passing", {("service-missing", "dc1", "till")}),
+        ([], "critical", {("service-down", "dc2", "till")}),
+    ],
+)
+def test_an_intention_does_not_make_a_transparent_proxy_miss_a_service_that_runs_elsewhere(
+    upstreams: list[str], status: str, expected: set[tuple[str, str, str]]
+) -> None:
+    federation = Federation()
+    add(federation, "dc2", "till", status)
+    federation.intend("office", "till", "allow")
+    named = [catalog.Upstream(destination_name="till", datacenter=name) for name in upstreams]
+    proxy = catalog.ConnectProxyConfig("office", upstreams=named, mode=catalog.TRANSPARENT)
+    federation.register("dc1", "office-proxy", "n1", kind=catalog.CONNECT_PROXY, proxy=proxy)
+    assert outages(federation) == expected
 
 
 def test_no_service_is_missing_in_a_silent_site() -> None:

@@ -25,7 +25,7 @@ MISSING = Cause(
     "service-missing",
     Component.SERVICES,
     Severity.CRITICAL,
-    "The calls of an upstream find no instance, because none is registered or none can take them.",
+    "The calls of a declared upstream find no instance, because none is registered or none can take them.",
     run(DATACENTER, "mesh", "why", "{source}", SERVICE),
 )
 FAILED_OVER = Cause(
