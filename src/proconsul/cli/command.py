@@ -197,6 +197,18 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     return Client(settings if "http-addr" in parsed.given else with_guarded_token(settings))
 
 
+def connect_to_own_agent(parsed: Parsed) -> Client:
+    """Gives root the agent's recovery token if it has no other. Most machines lack the management token."""
+    from proconsul.cli.tokens import with_root_token
+    from proconsul.client import Client
+    from proconsul.util.defaults import RECOVERY_TOKEN_FILE
+
+    client = connect(parsed)
+    if client.settings.token or parsed.given.keys() & {"token", "token-file"}:
+        return client
+    return Client(with_root_token(client.settings, RECOVERY_TOKEN_FILE))
+
+
 def node_name(client: Client) -> str:
     """Returns the name of the agent's node. Raises `CommandError` with Consul's text."""
     with error_prefix("Error querying Consul agent"):

@@ -41,3 +41,18 @@ def test_root_stops_and_reloads_its_own_agent_with_the_recovery_token(
         assert main(["leave"]) == 0
     sent = [token or "" for *_, token in agent.requests]
     assert sent == ["recovery", "recovery", "", "", ""]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the files must belong to root")
+def test_federation_status_tries_the_recovery_token_if_root_has_none_and_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "tokens").mkdir()
+    (tmp_path / "tokens/recovery").write_text("recovery")
+    monkeypatch.setattr(tokens, "CONFIG_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(ConnectionSettings, "has_expected_listener", lambda *_: True)
+    with fake_agent(monkeypatch) as agent:
+        agent.responses["/v1/internal/federation-status"] = 403, "Permission denied"
+        for flags in ([], ["-token=given"]):
+            assert main(["federation", "status", *flags]) == 2
+    assert [token for *_, token in agent.requests] == ["", "recovery", "given"]

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
-from proconsul.cli.tokens import with_root_token
-from proconsul.client import Client
+from proconsul.cli.command import CLIENT_FLAGS, command, connect, connect_to_own_agent, err, out
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
-from proconsul.util.defaults import RECOVERY_TOKEN_FILE
 
 
 @command(
@@ -46,7 +43,7 @@ def leave(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError(f"Error found unexpected args: [{' '.join(parsed.args)}]")
     with error_prefix("Error leaving"):
-        _connect_to_own_agent(parsed).agent.leave()
+        connect_to_own_agent(parsed).agent.leave()
     out("Graceful leave complete")
 
 
@@ -84,13 +81,5 @@ def reload(parsed: Parsed) -> None:
     $ proconsul reload
     """
     with error_prefix("Error reloading"):
-        _connect_to_own_agent(parsed).agent.reload()
+        connect_to_own_agent(parsed).agent.reload()
     out("Configuration reload triggered")
-
-
-def _connect_to_own_agent(parsed: Parsed) -> Client:
-    """Gives root the agent's recovery token if it has no other. Most machines lack the management token."""
-    client = connect(parsed)
-    if client.settings.token or parsed.given.keys() & {"token", "token-file"}:
-        return client
-    return Client(with_root_token(client.settings, RECOVERY_TOKEN_FILE))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -11,6 +12,7 @@ from proconsul.cli.command import (
     columnize,
     command,
     connect,
+    connect_to_own_agent,
     out,
     out_result,
     wants_json,
@@ -20,6 +22,7 @@ from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.federation.route_rows import HEAD, has_failed_member, member_lines, summary_cells
 from proconsul.cli.federation.site_findings import show_site
 from proconsul.cli.reports import decode_report, topology_lines, what_to_do
+from proconsul.client.errors import ApiError
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.faults import Viewpoint
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
@@ -75,12 +78,28 @@ def show(parsed: Parsed) -> int:
     if parsed.args:
         return show_site(parsed, connect(parsed))
     with error_prefix("Error querying federation status"):
-        document = connect(parsed).federation.status().raw
+        document = _read_status(parsed)
         report = decode_report(document, FederationStatus)
     out_result(parsed, document, "\n".join(render(report, shows_all=parsed["all"])))
     if not wants_json(parsed):
         _show_impact(parsed, report)
     return 0 if report.healthy else 1
+
+
+def _read_status(parsed: Parsed) -> object:
+    """Returns the JSON document. If root has no token and is refused, it tries the recovery token.
+
+    Only a server accepts that token for this request, so a client reports the first error.
+    """
+    client = connect(parsed)
+    try:
+        return client.federation.status().raw
+    except ApiError as error:
+        recovery = connect_to_own_agent(parsed)
+        if error.status == 403 and recovery.settings.token != client.settings.token:
+            with suppress(ApiError):
+                return recovery.federation.status().raw
+        raise
 
 
 def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
