@@ -198,8 +198,9 @@ def _warnings(context: ServerContext, site: Site, replaced: str) -> tuple[str, .
     name = site.datacenter
     if name in context.membership.roles.removed:
         return (
-            f"{name} was removed. Its old agents stay shut out, but sidecars now accept the certificates of"
-            " its old services again, until those expire. Erase the old machines, unless you have done so.",
+            f"{name} was removed. Its old agents stay shut out, and our proxies still refuse the"
+            " certificates of its old services. Other software may accept those until they expire."
+            " Erase the old machines, unless you have done so.",
         )
     record = context.membership.current
     servers = {row.node for row in record.members(name) if row.is_server}

@@ -9,6 +9,7 @@ from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.invitations import InviteRequest
 from proconsul.domain.enrolment.machines import NEEDS_STATE, STARTS_EMPTY, Site
 from proconsul.domain.errors import EnrolmentRefusedError
+from proconsul.domain.federation.exclusions import removed_holders
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.removal import RemovalRequest
@@ -65,7 +66,10 @@ async def test_an_invitation_says_how_to_rebuild_a_lost_datacenter(cluster: Clus
 
     await cluster.first.call(methods.FEDERATION_REMOVE, RemovalRequest(ROOT, target="dc2"))
     await until(lambda: not cluster.first.router.has_datacenter("dc2"))
-    assert "Erase the old machines" in await warning(cluster)
+    text = await warning(cluster)
+    assert "our proxies still refuse the certificates of its old services" in text
+    assert "dc2.0" in removed_holders(cluster.first.context.membership.roles)
+    assert "Erase the old machines" in text
     founder = await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
     assert founder.bootstrap_expect == 1
 
