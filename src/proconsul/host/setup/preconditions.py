@@ -72,6 +72,12 @@ def check_former_agent(installed: MachineState, desired: MachineSpec) -> None:
     if installed.agent_file is None:
         raise CommandError(f"This machine has an agent that was set up in another way. {anew}")
     saved = installed.agent_file.stamp
+    if desired.invitation and saved.datacenter != desired.datacenter:
+        raise CommandError(
+            f"The invitation is for {desired.datacenter}, but this is {saved.node} in {saved.datacenter}."
+            " Paste it on the machine that should join. A machine cannot change its datacenter and keep"
+            f" its data. {anew}"
+        )
     if not _has_same_name(saved, desired):
         raise CommandError(
             f"This machine was set up with other options: {saved.options}. Its name and its datacenter"

@@ -104,14 +104,20 @@ def test_a_first_server_that_lost_its_data_does_not_start_another_federation(
     assert not DATA.exists()
 
 
-@pytest.mark.parametrize(
-    "options", [["-datacenter", "dc2"], ["-node", "other"], ["-join", LINE, "-role", "server"]]
-)
+@pytest.mark.parametrize("options", [["-datacenter", "dc2"], ["-node", "other"]])
 def test_other_options_do_not_replace_an_agent(options: list[str], capsys: Output) -> None:
     assert set_up() == 0
     before = written()
     assert set_up(*options) == 1
     assert "other options: -datacenter dc1 -node new -role server" in capsys.readouterr().err
+    assert written() == before
+
+
+def test_an_invitation_on_the_wrong_machine_names_both_datacenters(capsys: Output) -> None:
+    assert set_up() == 0
+    before = written()
+    assert set_up("-join", LINE, "-role", "server") == 1
+    assert "The invitation is for dc2, but this is new in dc1. Paste it" in capsys.readouterr().err
     assert written() == before
 
 
