@@ -68,6 +68,18 @@ def test_a_secondarys_signer_creates_no_identity(federation: Federation) -> None
 
 
 @starts_from(two_datacenters)
+def test_the_status_of_a_removed_datacenter_leads_to_its_removal(federation: Federation) -> None:
+    (s1,) = federation.of("dc1")
+    (t1,) = federation.of("dc2")
+    recovery = (t1.config / "tokens/recovery").read_text().strip()
+    federation.until(lambda: s1.try_run("federation remove dc2"))
+    federation.sleep(30)
+    assert "proconsul machines list" in t1.try_run("federation status", token=recovery).output
+    (row,) = (row for row in s1.run("machines list").splitlines() if row.startswith("dc2"))
+    assert " removed " in row
+
+
+@starts_from(two_datacenters)
 def test_a_secondary_injects_no_root_no_signer_and_no_machine_of_another_datacenter(
     federation: Federation,
 ) -> None:

@@ -387,7 +387,14 @@ RPC = RouteCause(
     Component.DATACENTER,
     Severity.CRITICAL,
     "The call itself has failed, for the reason in the report.",
-    investigate("look at the server's log"),
+    investigate("look at the server's log")
+    + provided(
+        "the error is EOF",
+        investigate(
+            "this machine may be revoked, or its datacenter removed, which `proconsul machines list`"
+            " shows on a server of the primary"
+        ),
+    ),
 )
 
 SILENCES = REMOTE_GATEWAY_UNREACHABLE.code, NO_TUNNEL.code
