@@ -35,6 +35,7 @@ def offered(machine: Machine, upstream: str = "api") -> int | str:
 def test_a_branch_chooses_no_port_at_the_centre(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
     assert "-upstream ssh.dc2.mesh.consul:22" in add(t1, "ssh -port 22")
+    assert "-upstream ssh.BRANCH.mesh.consul:PORT" in str(offered(s1, "ssh"))
     s1.run("machines grant -branch dc2 ssh")
     redirect = {"Service": "ssh", "Datacenter": "dc2"}
     s1.put("/v1/config", {"Kind": "service-resolver", "Name": "shell", "Redirect": redirect})

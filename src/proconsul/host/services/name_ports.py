@@ -64,6 +64,8 @@ class _Found:
     """The ports of the instances themselves, which count only if none declares one."""
     branches: set[str] = field(default_factory=set)
     unread: set[str] = field(default_factory=set)
+    may_be_in_branch: bool = False
+    """True if a branch was skipped, whether or not calls lead there."""
 
     @property
     def ports(self) -> set[int]:
@@ -110,6 +112,7 @@ class _Catalogs:
             if time.monotonic() >= self._deadline:
                 raise TimeoutError
             if place.datacenter in self._branches:
+                found.may_be_in_branch = True
                 if not place.is_guess:
                     found.branches.add(place.datacenter)
                 return
@@ -168,6 +171,11 @@ def of_upstream(machine: Installed, upstream: DeclaredUpstream, *, waits: bool) 
         return Refusal(f"the catalog of {listing(unread)} cannot be read")
     if machine.is_in_branch():
         return Refusal("it is not registered, or no intention lets this branch call it")
+    if any(found.may_be_in_branch for found in results):
+        return Refusal(
+            "no instance with a port is registered outside of branches. If it runs in a branch, give"
+            f" -upstream {upstream.name}.BRANCH.mesh.consul:PORT. Otherwise only the port is missing"
+        )
     return Refusal("no instance with a port is registered")
 
 
