@@ -34,6 +34,7 @@ from proconsul.federation.status.diagnosis import (
     delayed_by,
     own_gateway,
     registered_fault,
+    with_holders_remedy,
 )
 from proconsul.federation.status.failures import Failure, failure_of, is_silent
 from proconsul.federation.status.health.outdated import probe_release
@@ -391,6 +392,11 @@ class DatacenterStatus:
                 self._servers[position] = ProbeOutcome(
                     unused or diagnosis.server(node, failure, through)
                 )
+        if self._is_own:
+            self._through = {
+                gateway: with_holders_remedy(outcome, self._servers)
+                for gateway, outcome in self._through.items()
+            }
 
     def _local_failure(self, home: DatacenterStatus) -> Failure | None:
         """Returns why no gateway of ours leads to the datacenter, or None if one does."""

@@ -100,6 +100,20 @@ def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> 
     )
 
 
+def with_holders_remedy(gateway: ProbeOutcome, servers: Sequence[ProbeOutcome]) -> ProbeOutcome:
+    """If the probe through our own gateway has met a bad certificate, adds the remedy for its holder.
+
+    That probe does not know which server has answered, but it may be the one that the report explains.
+    """
+    failure = gateway.failure
+    if failure is None or failure.cause not in _CERTIFICATE:
+        return gateway
+    for server in servers:
+        if server.failure and server.failure.cause is failure.cause:
+            return replace(gateway, failure=replace(failure, remedy=server.failure.remedy))
+    return gateway
+
+
 def registered_fault(group: GatewayGroup) -> Failure | None:
     """Returns the fault of a datacenter's gateways that their registrations alone show."""
     if group.rows and not exposed(group.rows):
