@@ -100,7 +100,9 @@ def test_a_sidecar_reads_the_roots_of_a_peer_only_with_the_token_of_its_service(
     for authorizer in (None, authorizer_for('service_prefix "" { policy = "read" }')):
         mesh.sidecars = {"proxy": authorizer}
         assert mesh.outcome(**peers) == f"unknown at {hop}: proxy-token"
-        assert f"acl token create -service-identity {service}" in mesh.remedy_of(**peers)
+        first, otherwise = mesh.remedy_of(**peers).split("If it was registered in another way")
+        assert f"`proconsul services add {service}`" in first
+        assert f"acl token create -service-identity {service}" in otherwise
     mesh.sidecars = {"proxy": authorizer_for(f'service "{service}" {{ policy = "write" }}')}
     assert "proxy-token" not in mesh.outcome(**peers)
 

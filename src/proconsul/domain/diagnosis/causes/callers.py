@@ -122,9 +122,13 @@ PROXY_TOKEN = Cause(
     Component.ACL,
     Severity.UNKNOWN,
     "A sidecar's token is unknown, or may not read what the call needs.",
-    investigate(
-        "run `proconsul acl token create -service-identity {service}`, and use that token on "
-        "{node} to register the service and to start its Envoy"
+    investigate("on {node}, repeat `proconsul services add {service}`, with its -id if it has one")
+    + provided(
+        "it was registered in another way",
+        investigate(
+            "run `proconsul acl token create -service-identity {service}`, and use that token on "
+            "{node} to register the service and to start its Envoy"
+        ),
     ),
     reported_as="proxy-token",
 )
