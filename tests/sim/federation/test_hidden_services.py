@@ -89,3 +89,10 @@ def test_a_token_that_reads_all_services_sees_them_where_it_is_valid(
     local = token_with(s1, "local", OPERATOR + SERVICES, is_local=True)
     for view, text in views(s1, local).items():
         assert ("payroll" in text, "till" in text) == (True, False), view
+
+
+@starts_from(faults_that_name_services)
+def test_the_remedy_for_the_proxies_of_a_branch_has_no_placeholder(federation: Federation) -> None:
+    text = " ".join(federation["s1"].try_run("federation status dc2").output.split())
+    assert "'till-sidecar-proxy'" in text
+    assert "on dc2/t1, give those proxies new tokens" in text

@@ -212,7 +212,7 @@ class Step(ReportRecord, frozen=True):
             "datacenter": datacenter,
             "command": " ".join(words),
             "argv": tuple(map(escape_marks, self.argv)),
-            "names": " ".join(map(quoted_name, self.argv)),
+            "names": " ".join(map(quoted_name, self.argv)) or "those proxies",
             "name": quoted_name(self.argv[0]) if self.argv else "",
             "note": self.note,
         }

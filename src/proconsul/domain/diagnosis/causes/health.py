@@ -11,7 +11,6 @@ from proconsul.domain.diagnosis.causes import certificates, routes
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,
-    SERVICE,
     Cause,
     Component,
     PlainCause,
@@ -151,7 +150,7 @@ PROXY_TOKEN = Cause(
     Severity.CRITICAL,
     "A proxy's token was deleted, perhaps by a restore, so its Envoy keeps the last"
     " intentions that it received.",
-    (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,), (SERVICE,)),),
+    (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,)),),
     branch_may_report=True,
 )
 MACHINE_GATEWAY = PlainCause(
