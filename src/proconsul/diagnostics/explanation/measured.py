@@ -12,6 +12,7 @@ from itertools import combinations
 import msgspec
 from msgspec.structs import replace
 
+from proconsul.diagnostics.explanation.dead_tokens import dead_token_hops
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach
 from proconsul.diagnostics.explanation.instances import (
@@ -81,6 +82,8 @@ def measure(
     elif here != there and facts.misses == misses and first_gateways(target, here):
         # A handshake may fit into small packets.
         causes += (hop for hop in _federation(facts, here, there) if hop.has_cause(routes.PATH_MTU))
+    if _verdict(hops) is not Verdict.FAILS:
+        hops = [*hops, *_reported_tokens(facts, there, proxies)]
     # A cause comes before its symptoms, and is as certain as they are.
     verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
     found = [replace(hop, verdict=verdict) for hop in causes if hop.hop != "probes"]
@@ -168,6 +171,20 @@ def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
         problem = problem_of(fault)
         hop = Hop("federation", there, suspects=problem.suspects)
         yield hop.unknown(received_finding(problem))
+
+
+def _reported_tokens(facts: Facts, there: str, proxies: InstanceRows) -> Iterator[Hop]:
+    """Reads the report of this agent's servers, which a call through gateways needs anyway."""
+    call = facts.call
+    if not (proxies and facts.authorizer.operator_read()):
+        return
+    towards = call.datacenter if there == facts.home else there
+    if report := _probe_report(facts, facts.home, towards).response:
+        yield from dead_token_hops(facts, report, Hop("destination", there), proxies)
+        if not (call.source_peer or call.dial):
+            found = facts.instances(call.source, call.datacenter, connect=True).response
+            rows = (found and found.nodes) or ()
+            yield from dead_token_hops(facts, report, Hop("source", call.datacenter), rows)
 
 
 def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
