@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.findings import ASK_WITH_GLOBAL_TOKEN, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import (
     AT_CENTRE,
     Action,
@@ -120,7 +121,11 @@ def _needs_token(command: str) -> bool:
 def _adapt(machine: LocalMachine, step: Step) -> Step:
     if step.peer or step.namespace:
         return step
-    if step.action == Action.DIAGNOSE:  # It shows the same findings, and needs no token.
+    if step.action == Action.DIAGNOSE:
+        if step.datacenter == machine.datacenter and SERVER in machine.roles:
+            argv = tuple(shlex.split(federation_details(machine)))
+            return replace(step, action=Action.RUN, nodes=(machine.node,), argv=argv)
+        # On another machine, this shows the same findings, and needs no token.
         return replace(step, action=Action.RUN, argv=("proconsul", "status"))
     argv = step.argv
     if not argv or step.nodes != (machine.node,) or step.datacenter != machine.datacenter:

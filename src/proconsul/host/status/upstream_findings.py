@@ -15,7 +15,7 @@ from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenanc
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
-from proconsul.domain.federation.remedies import at_centre, investigate
+from proconsul.domain.federation.remedies import at_centre, investigate, provided
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -101,7 +101,10 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
         finding = _cut_off(proxies.error, here, [there])
         if is_error(proxies.error, NoPathToDatacenterError):
             check = investigate("check that {there} is the name of a datacenter", there=there)
-            return replace(finding, remedy=check + finding.remedy)
+            gone = provided(
+                "it was removed", investigate("invite it again, or remove the upstream")
+            )
+            return replace(finding, remedy=check + finding.remedy + gone)
         return finding
     if target.peer:
         cause = peering.NO_PEER_GATEWAY if proxies or target.instances else peering.NOT_IMPORTED

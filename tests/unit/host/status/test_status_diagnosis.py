@@ -262,6 +262,20 @@ def test_an_upstream_in_an_unknown_datacenter_may_be_a_typo() -> None:
     assert "that dc1 is the name of a datacenter" in advice
 
 
+def test_a_server_is_not_sent_to_the_status_of_its_own_datacenter() -> None:
+    server = replace(APP, roles=("server",))
+    changes = upstream(Unobserved("the request to dc1 fails: No path to datacenter"))
+    rows = diagnose(replace(HEALTHY, **changes))
+    (of_client,) = advise(APP, rows).values()
+    (of_server,) = advise(server, rows).values()
+    assert "on a server of dc2, run `proconsul status`" in of_client
+    assert of_server == (
+        "check that dc1 is the name of a datacenter; on app, run `proconsul federation status"
+        " -token-file /etc/proconsul/tokens/recovery`. If it was removed: invite it again, or remove"
+        " the upstream"
+    )
+
+
 def test_plain_snapshots_are_a_warning_that_hides_no_failure() -> None:
     report = SnapshotsReport("s3://b", 3600, 30, SavedSnapshot("s3://b/file", "s1", "", 1, 1))
 
