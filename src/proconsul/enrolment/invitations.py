@@ -186,10 +186,10 @@ def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> I
     name = request.target
     if name in after.branches - before.branches and not request.branch:
         yield f"{name} was a branch, and is one again. For a full member, remove it and add -full."
-    if before.is_branch(name) and not after.is_branch(name):
+    if before.is_branch(name) and name in before.removed:
         yield (
             f"The old servers of {name} could pose as its new ones to a machine that joins. Unless they"
-            " are erased, run `proconsul tls ca rotate`, and then create another invitation."
+            " are erased or in your hands, run `proconsul tls ca rotate`, and then create another invitation."
         )
 
 

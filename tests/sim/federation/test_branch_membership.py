@@ -73,14 +73,17 @@ def test_no_command_makes_a_branch_more_than_a_spoke(federation: Federation) -> 
     for change in ({"Relays": ["dc1", "dc2"]}, {"Relays": []}, {"RemoveSpokes": ["dc2"]}):
         assert b"dc2 is a branch" in s1.http("PUT", "/v1/operator/federation/relays", change).body
 
-    s1.run("federation invite shop7 -branch")
+    assert "tls ca rotate" not in s1.run("federation invite shop7 -branch")
     report = s1.run("federation remove shop7")
     assert "no secret that works elsewhere" in " ".join(report.split())
     assert "Not yet" not in report
-    assert "is one again" in s1.run("federation invite shop7")
+    again = s1.run("federation invite shop7")
+    assert "is one again" in again
+    assert "proconsul tls ca rotate" in report
+    assert "Unless they are erased or in your hands, run `proconsul tls ca rotate`" in again
     assert _record(s1).roles.branches == {"dc2", "shop7"}
     s1.run("federation remove shop7")
-    s1.run("federation invite shop7 -full")
+    assert "proconsul tls ca rotate" in s1.run("federation invite shop7 -full")
     assert _record(s1).roles.branches == {"dc2"}
 
 

@@ -81,7 +81,8 @@ def exposures(context: ServerContext, datacenter: str) -> Iterator[Exposure]:
     if not _was_full_member(context, datacenter):
         yield Exposure(
             "Its own data, and a signing key of the agents' CA for its own name. As a branch, it has no"
-            " secret that works elsewhere. Rotate that CA before you use the name again.",
+            " secret that works elsewhere. That key could deceive a machine that joins under this name,"
+            " so rotate that CA before you use the name again.",
             ("proconsul tls ca rotate",),
         )
         return
