@@ -40,6 +40,7 @@ from proconsul.host.services.proxies import drain_for_removal
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError, os_reason
+from proconsul.util.printable import TEXT_CHARS_MAX, printable
 
 POLL_S = 0.2
 REPLICATION_S = 30.0
@@ -275,4 +276,5 @@ def _check_ready(machine: Installed, service: Definition, report: Progress) -> N
         return
     for check in checks:
         if check.status != PASSING and (not service.port or ports.is_listening(service)):
-            raise ServiceNotReadyError(f"the check {check.check_id} is {check.status}")
+            output = printable(" ".join(check.output[:TEXT_CHARS_MAX].split())) or "no result yet"
+            raise ServiceNotReadyError(f"the check {check.check_id} is {check.status}: {output}")

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.client import ApiError
-from proconsul.host.services import definition, lifecycle, service_tokens
+from proconsul.client.models import HealthCheck
+from proconsul.host.services import definition, lifecycle, ports, service_tokens
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import CommandError
@@ -95,3 +96,19 @@ def test_a_malformed_upstream_is_refused(text: str) -> None:
     assert [DeclaredUpstream.parse(f"api:{port}").port for port in (1024, 65535)] == [1024, 65535]
     with pytest.raises(CommandError, match="-upstream"):
         DeclaredUpstream.parse(text)
+
+
+def test_a_service_that_does_not_become_ready_shows_the_output_of_its_check(
+    machine: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ports, "hosts_at", lambda _: ["127.0.0.1"])
+    monkeypatch.setattr(ports, "is_listening", lambda _: True)
+    output = "HTTP GET http://127.0.0.1:80/helth: 404 Not Found\n\x1b"
+    machine.agent().health.node.return_value = [
+        HealthCheck(check_id="service:v1", service_id="v1", status="critical", output=output),
+        HealthCheck(check_id="port", service_id="v1-sidecar-proxy", status="passing"),
+    ]
+    with pytest.raises(
+        lifecycle.ServiceNotReadyError, match=r"critical: .*helth: 404 Not Found \?$"
+    ):
+        lifecycle.wait_until_ready(machine, WEB, 0, print)
