@@ -234,7 +234,7 @@ def test_two_instances_share_a_token_until_the_last_is_removed(federation: Feder
     assert "lower-case" in app.as_root("services add api -id ../x -port 81").output
     added = app.as_root("services add api -id api-v2 -port 81 -upstream db.mesh.consul:80").output
     assert "-sidecar-for api-v2" in added
-    assert "api-v2 reaches db at 127.0.0.1:20000" in added
+    assert "api-v2 reaches db at 127.0.0.1:20000 if an intention allows it" in added
     assert "an instance of api" in app.as_root("services add api-v2 -port 82").output
     old.remove()
     assert "one of these: api-v2" in app.as_root("services remove api").output

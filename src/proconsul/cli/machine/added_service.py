@@ -79,9 +79,9 @@ def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
         condition = (
             f"{row.peer} has exported it, and allowed {name} by an intention"
             if row.peer
-            else f"`proconsul intention create {source} {row.name}`{place}"
+            else f"an intention allows it, as `proconsul intention create {source} {row.name}`{place} does"
         )
-        yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))}, after {condition}"
+        yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))} if {condition}"
         if problem := hosts_file.interception(row):
             yield f"Warning: {problem}. See {machine.command('status')}"
         elif endpoint := names.endpoint_of(row):
