@@ -172,3 +172,20 @@ def test_probing_a_live_leader_costs_it_no_handshake(federation: Federation) -> 
     handshake.assert_not_called()
     leader.stop("agent")
     assert follower.wait(transport.refuses(address))
+
+
+@starts_from(two_datacenters)
+def test_a_server_that_has_never_joined_is_not_advised_to_recover(federation: Federation) -> None:
+    stray = federation.machine("dc2", "t2", "server")
+    federation.cut([stray], [federation["t1"]])
+    federation.cut([federation["t1"]], [stray])
+    assert stray.set_up(f"-join {federation.invite('dc2', '-uses 1 -role server')}")
+    federation.sleep(30)
+    recovery = (stray.config / "tokens/recovery").read_text().strip()
+    for result in stray.as_root("status"), stray.try_run("federation status", token=recovery):
+        output = text(result)
+        assert "t2 has not joined the other servers of dc2 yet" in output
+        assert "`proconsul machines revoke -keep-connections dc2/t2`" in output
+        assert RECOVER not in output
+        assert "lost-quorum" not in output
+    federation["s1"].run("machines revoke -keep-connections dc2/t2")

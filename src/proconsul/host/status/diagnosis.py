@@ -18,7 +18,7 @@ from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
 from proconsul.host import texts
 from proconsul.host.status.edge import edge_rows
 from proconsul.host.status.instances import instance_rows
-from proconsul.host.status.links import awaited_server, link_rows
+from proconsul.host.status.links import awaited_server, link_rows, not_joined
 from proconsul.host.status.observations import (
     LocalMachine,
     MachineObservations,
@@ -110,6 +110,8 @@ def _leader_row(observed: MachineObservations) -> StatusRow:
         )
     if leader:
         return StatusRow("Leader", leader)
+    if new := not_joined(observed.links, machine.datacenter):
+        return StatusRow("Leader", f"not known: {new.reason}", new)
     awaited = awaited_server(observed.links, machine.datacenter)
     finding = awaited or routes.NO_LEADER.found(datacenter=machine.datacenter)
     finding = replace(finding, node="", remedy=finding.remedy + _LOST_QUORUM)

@@ -131,7 +131,14 @@ NOT_CHECKED = Cause(
     Severity.UNKNOWN,
     "A request to the agent has failed, so a part of the machine was not checked.",
     investigate("{error}") + _READ_LOG,
-    follows_from=(FENCED, AGENT_STOPPED, NO_SERVER, routes.NO_LEADER, storage.SERVER_AWAITED),
+    follows_from=(
+        FENCED,
+        AGENT_STOPPED,
+        NO_SERVER,
+        routes.NO_LEADER,
+        storage.SERVER_AWAITED,
+        storage.NOT_JOINED,
+    ),
 )
 UNIT_STOPPED = Cause(
     "unit-stopped",

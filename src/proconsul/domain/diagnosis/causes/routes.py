@@ -105,7 +105,7 @@ NO_LEADER = RouteCause(
         " operator raft recover -dry-run` shows which are missing"
     )
     + provided("another one has a leader", investigate("ask that one")),
-    follows_from=(storage.SERVER_AWAITED, SERVER_UNREACHABLE, SERVER_DOWN),
+    follows_from=(storage.SERVER_AWAITED, storage.NOT_JOINED, SERVER_UNREACHABLE, SERVER_DOWN),
     reach=ProbeReach.RESPONSE,
     branch_may_report=True,
 )

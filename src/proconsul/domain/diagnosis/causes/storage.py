@@ -19,6 +19,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     provided,
     restart_agent,
+    run,
     wait,
 )
 from proconsul.domain.operator import incidents
@@ -60,6 +61,25 @@ SERVER_AWAITED = PlainCause(
     "A server has lost its state, and the latest writes may be only on one that does not respond.",
     investigate("start that server, or give it up (docs/how-to/runbooks/lost-quorum.md)"),
     branch_may_report=True,
+)
+NOT_JOINED = PlainCause(
+    "server-not-joined",
+    Component.SERVERS,
+    Severity.CRITICAL,
+    "This server has no Raft log yet, so it cannot tell whether its datacenter has a leader.",
+    investigate(
+        "check that the other servers of {datacenter} run, and that they and {node} reach each other"
+        " at the ports 8300 to 8302"
+    )
+    + provided(NO_HELP, investigate("run `proconsul status` on one of them"))
+    + provided(
+        "{node} was enrolled in {datacenter} by mistake",
+        run("", "machines", "revoke", "-keep-connections", f"{DATACENTER}/{NODE}")
+        + investigate(
+            "on {node}, stop the agent and any gateway, and move its configuration and data away"
+            " (by default /etc/proconsul and /var/lib/proconsul)"
+        ),
+    ),
 )
 OTHER_CLUSTER = PlainCause(
     "other-cluster",

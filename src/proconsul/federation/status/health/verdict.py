@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode, prepared
-from proconsul.domain.diagnosis.causes import health, replication, routes
+from proconsul.domain.diagnosis.causes import health, replication, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Finding
 from proconsul.domain.diagnosis.site_report import concerned_site
 from proconsul.domain.errors import UnknownMethodError
@@ -115,7 +115,23 @@ def with_findings(
         findings = [_explained(row, moved) for row in findings]
     has_peers = any(found.has_peers for found in inspections)
     route = replace(route, findings=tuple(dict.fromkeys(findings)), has_peers=has_peers)
-    return _with_standing(route, inspections)
+    return _with_standing(_with_not_joined(route, ours, inspections), inspections)
+
+
+def _with_not_joined(
+    route: ProbedRoute, ours: Beliefs, inspections: Sequence[Inspection]
+) -> ProbedRoute:
+    """A server without a log knows no leader even if the others have one, so it must advise no recovery."""
+    failure = route.failure
+    if not (route.local and failure and failure.cause == routes.NO_LEADER.code) or route.awaited:
+        return route
+    if not any(found.beliefs.node == ours.node and not found.lineage for found in inspections):
+        return route
+    name = route.datacenter
+    reason = f"{ours.node} has not joined the other servers of {name} yet"
+    finding = storage.NOT_JOINED.found(reason, datacenter=name, node=ours.node)
+    route = _with_remedy(route, lambda _: finding.remedy)
+    return replace(route, findings=(*route.findings, of_health(finding, name, name)))
 
 
 def with_findings_at_their_sites(probed: Sequence[ProbedRoute]) -> list[ProbedRoute]:
