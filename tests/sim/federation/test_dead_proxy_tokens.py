@@ -76,9 +76,12 @@ def test_the_dead_token_of_another_proxy_on_that_machine_does_not_count(
 @starts_from(calls_with_a_shop)
 def test_a_token_learns_no_more_than_federation_status_shows_it(federation: Federation) -> None:
     s1 = federation["s1"]
-    delete_token(federation["t1"], "printer")
-    assert problem(s1, CALL, token_with(s1, "reader", NODES + ENDS)) is None
+    reader = token_with(s1, "reader", NODES + ENDS)
     rules = NODES + ENDS + 'operator = "read"\nservice "printer" { policy = "deny" }'
-    output = s1.try_run(CALL, token=token_with(s1, "operator", rules)).output
+    operator = token_with(s1, "operator", rules)
+    federation.until(lambda: s1.try_run(CALL, token=reader) and s1.try_run(CALL, token=operator))
+    delete_token(federation["t1"], "printer")
+    assert problem(s1, CALL, reader) is None
+    output = s1.try_run(CALL, token=operator).output
     assert "a proxy on t1, which may be till-sidecar-proxy," in output
     assert "printer" not in output
