@@ -14,9 +14,10 @@ from tests.support.histories.ledger import Ledger
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.network import WAN_DELAY_S, Trail
 
-SWITCH_S = 10
+SWITCH_S = 15
+"""How long traffic may take to leave a broken link. ADR 82 promises and derives it."""
 RETURN_S = 60
-"""How long traffic may take to leave a broken link, and to return to a repaired one."""
+"""How long traffic may take to return to a repaired link."""
 
 
 class Setting(NamedTuple):
