@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.mesh.envoy.resources import CLUSTER
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
@@ -107,3 +110,30 @@ def test_a_site_that_hears_nobody_changes_neither_its_own_clusters_nor_another_s
     federation.cut_link("dc3", "dc2")
     federation.sleep(25)
     assert [name for name in before if _clusters(federation, name) != before[name]] == ["a1"]
+
+
+@pytest.mark.parametrize("link", [("dc3", "dc1"), ("dc1", "dc4")], ids="-".join)
+@starts_from(two_spokes)
+def test_a_server_replaces_its_unused_connection_to_another_spoke(
+    federation: Federation, link: tuple[str, str]
+) -> None:
+    """A probe of the route would also replace it, but only after gossip has happened to dial that spoke."""
+    federation.sleep(150)  # The suspicions of the joins end.
+    assert federation.is_connected()
+    with mock.patch.object(RouteMonitor, "_take_due", return_value=set()):
+        federation.cut_link(*link, both=False)
+        federation.sleep(ACCIDENT_S)
+        assert federation["c1"].put("/v1/kv/probe?dc=dc4")
+
+
+@starts_from(two_spokes)
+def test_a_server_that_dials_past_its_gateway_has_the_link_checked_immediately(
+    federation: Federation,
+) -> None:
+    """Its pings then succeed, although the gateway still uses the broken link."""
+    federation.sleep(150)  # The suspicions of the joins end.
+    before = _clusters(federation, "c1")
+    federation.cut_link("dc3", "dc1", both=False)
+    assert federation["c1"].get("/v1/status/leader?dc=dc1")
+    federation.sleep(1.5)
+    assert _clusters(federation, "c1") != before

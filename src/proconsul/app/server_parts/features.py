@@ -67,7 +67,10 @@ class FederationParts:
             keyring=gossip.wan.keyring if gossip.wan else None,
         )
         self.detoured = tunnel.locator.detoured if tunnel else ()
-        self.links = LinkMonitor(context, cluster.network.pings, cluster.routes, self.detoured)
+        bypassed = tunnel.locator.bypassed if tunnel else ()
+        self.links = LinkMonitor(
+            context, cluster.network.pings, cluster.routes, self.detoured, bypassed
+        )
         self.sites = SiteRoster(
             context, consensus.router, self.links, self.membership_exchange.has_called_since
         )

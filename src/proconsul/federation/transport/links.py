@@ -51,7 +51,11 @@ REPORT_WAIT_S = 600
 
 
 class LinkMonitor:
-    """`detoured` is a live view of the datacenters to which our servers take a detour."""
+    """Watches the links to the neighbouring datacenters.
+
+    `detoured` and `bypassed` are live views of the datacenters to which our servers take a detour, and of
+    those that they have dialled past our own gateways.
+    """
 
     def __init__(
         self,
@@ -59,16 +63,18 @@ class LinkMonitor:
         pings: PingTable,
         routes: ServerRoutes,
         detoured: Collection[str],
+        bypassed: Collection[str] = (),
     ) -> None:
         self._context = context
         self._pings = pings
         self._routes = routes
         self._detoured = detoured
+        self._bypassed = bypassed
         self._clock = asyncio.get_running_loop().time
         self._watches: dict[str, asyncio.Task[None]] = {}
         self._suspected_at: dict[str, float] = {}
         self._new_suspicions = TokenBucket(SUSPICIONS_PER_S, SUSPICIONS_BURST)
-        self._unreachable: dict[str, frozenset[str]] = {}
+        self._relay_reports: dict[str, LinkReport] = {}
         """The last report of each relay."""
         self._report = _with_index(LinkReport())
         self._changed = Signal()
@@ -88,6 +94,22 @@ class LinkMonitor:
         for name in self.last_seen.keys() - neighbours:
             del self.last_seen[name]
         self._publish()
+        self._check_relayed_connections()
+
+    def _check_relayed_connections(self) -> None:
+        """Checks our connections to datacenters beyond the relays, while a link on their route is suspected.
+
+        They are otherwise pinged rarely. A write that is sent on a broken one cannot be repeated.
+        """
+        reports = self._report, *self._relay_reports.values()
+        suspected = {name for report in reports for name in report.suspected}
+        if suspected:
+            self._pings.check_silent(
+                lambda name: (
+                    name not in self._watches
+                    and not suspected.isdisjoint((name, *self._next_hops(name)))
+                )
+            )
 
     async def report(self, request: DCSpecificRequest, call: Call) -> LinkReport:
         """`Internal.Links`, a blocking query. Like the coordinates, it needs no permission."""
@@ -116,7 +138,7 @@ class LinkMonitor:
                     _ = scope.spawn(relay, self._follow_relay(relay))
                 while _choices(membership.current.roles.topology) == _choices(topology):
                     await membership.next_change(membership.current)
-            self._unreachable.clear()
+            self._relay_reports.clear()
 
     async def _follow_relay(self, relay: str) -> None:
         first = DCSpecificRequest(
@@ -132,7 +154,7 @@ class LinkMonitor:
                 log.debug("failed to read a relay's links: relay=%s error=%s", relay, error)
                 report = LinkReport()
                 pause_s = _retry_s(error)
-            self._unreachable[relay] = frozenset(report.unreachable)
+            self._relay_reports[relay] = report
             self._publish()
             await asyncio.sleep(pause_s)
 
@@ -142,6 +164,9 @@ class LinkMonitor:
             quiet_s = 0 if self._routes.outages.error(name) else self._quiet_s(name)
             servers = self._routes.servers(name)
             works = await self._pings.is_prompt(servers, quiet_s) or await self._examine(name)
+            if self._is_masked(name):
+                self._suspect(name)
+                self._publish()
             is_verdict = works or name in self.works or self._clock() - started > GRACE_S
             if is_verdict and works != self.works.get(name):
                 self.works[name] = works
@@ -153,6 +178,14 @@ class LinkMonitor:
             else:
                 is_normal = self._context.membership.roles.reachability(name).often_offline
                 await asyncio.sleep(QUIET_S / 2 if is_normal else FAILING_INTERVAL_S)
+
+    def _is_masked(self, name: str) -> bool:
+        """Returns True if a bypass has replaced a silent connection, so that pings miss a broken link."""
+        return (
+            name in self._bypassed
+            and len(self._next_hops(name)) > 1
+            and any(map(self._pings.is_replacement, self._routes.servers(name)))
+        )
 
     def _next_hops(self, name: str) -> tuple[str, ...]:
         return self._context.membership.roles.topology.next_hops(self._context.datacenter, name)
@@ -204,7 +237,11 @@ class LinkMonitor:
         self._suspected_at = {
             name: at for name, at in self._suspected_at.items() if now - at < SUSPICION_S
         }
-        reports = {name: lost for name, lost in self._unreachable.items() if self.works.get(name)}
+        reports = {
+            name: frozenset(report.unreachable)
+            for name, report in self._relay_reports.items()
+            if self.works.get(name)
+        }
         report = _with_index(
             LinkReport(
                 suspected=tuple(sorted(self._suspected_at)),

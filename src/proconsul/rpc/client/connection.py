@@ -129,10 +129,14 @@ class PooledConnection:
             on_heartbeat=None if self._is_remote else self._pass_on_heartbeat,
         )
         self.called = asyncio.Event()
-        """Set whenever a call begins."""
+        """Set whenever a call begins, or a check is requested."""
+        self.needs_check = False
+        """True if `rpc.client.liveness` must check the connection once, even without a call."""
         self._in_flight: dict[YamuxStream, str] = {}
         """The method that each stream is calling."""
         self._is_replaced = False
+        self.is_replacement = False
+        """True if it responded while the previous connection to its server stayed silent."""
         self._idle: list[RpcClientStream[YamuxStream]] = []
         self._idle_streams_max = idle_streams_max
         self.calls = 0

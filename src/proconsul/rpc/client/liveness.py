@@ -52,12 +52,9 @@ async def watch(connection: PooledConnection, dial: Dial) -> PooledConnection | 
         heard_at = session.core.heard_at
         await asyncio.sleep(RESPONSE_S)
         is_due = is_called or clock() - heard_at >= _quiet_s(connection)
-        if (
-            session.closed
-            or not connection.calls
-            or session.core.heard_at != heard_at
-            or not is_due
-        ):
+        is_needed = connection.calls or connection.needs_check
+        connection.needs_check = False
+        if session.closed or not is_needed or session.core.heard_at != heard_at or not is_due:
             continue
         session.probe(PING_TIMEOUT_S)
         if not await session.stays_silent(heard_at, 2 * _retransmission_s(connection)):

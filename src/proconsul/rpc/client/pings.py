@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from proconsul.rpc.client.liveness import PING_TIMEOUT_S
 from proconsul.rpc.client.pool import PROBE_ROUND_TRIPS, ConnectionPool
@@ -39,6 +39,17 @@ class PingTable:
         """Returns the shortest of the last three round trips, which are at most 30 s apart."""
         connection = self._pool.established(to)
         return min(connection.session.core.round_trips_s, default=None) if connection else None
+
+    def is_replacement(self, to: Destination) -> bool:
+        """Returns True if the connection to the server has replaced a silent one."""
+        connection = self._pool.established(to)
+        return connection is not None and connection.is_replacement
+
+    def check_silent(self, is_at_risk: Callable[[str], bool]) -> None:
+        """Checks the open connections to these datacenters that have been silent for `URGENT_QUIET_S`."""
+        self._pool.check(
+            lambda to: is_at_risk(to.datacenter) and self.silence_s(to) >= URGENT_QUIET_S
+        )
 
     async def responds(
         self,

@@ -230,6 +230,16 @@ class ConnectionPool:
             return False
         return max(connection.session.core.data_at, connection.session.progress.moved_at) > began
 
+    def check(self, matches: Callable[[Destination], bool]) -> None:
+        """Pings the matching connections across the WAN, and replaces those that turn out to be broken.
+
+        Unlike a call, this neither opens a connection nor keeps an unused one open.
+        """
+        for (to, _), connection in self._connections.items():
+            if matches(to):
+                connection.needs_check = True
+                connection.called.set()
+
     def retire(self, datacenter: str) -> None:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
         for key in [key for key in self._connections if key[0].datacenter == datacenter]:
@@ -427,6 +437,7 @@ class ConnectionPool:
         )  # fmt: skip
         self._metrics.incr("consul.rpc.pool.replaced", labels=(("datacenter", to.datacenter),))
         if self._connections.get(key) is connection:
+            replacement.is_replacement = True
             self._adopt(key, replacement)
         else:  # it was retired, and its calls continue on the current connection
             self._retired[replacement] = to

@@ -30,6 +30,7 @@ async def report_after_losing(names: str, *, branch: str = "") -> LinkReport:
         return lost.isdisjoint(servers)
 
     pings: Any = SimpleNamespace(is_prompt=responds, call_any=responds, responds=responds)
+    pings.check_silent = Mock()
     pings.silence_s = lambda to: math.inf if to in lost else 0
     context = Mock(
         datacenter="p", unix_ns=int, blocking_limits=BlockingLimits(), rng=random.Random(0)
