@@ -109,7 +109,7 @@ def test_a_disk_with_the_wrong_past_costs_no_write_and_no_call(text: str) -> Non
 SHARED_KEYS = {
     "promote dc2 +5; restore dc1 0 +5; restore dc2 0 +15; promote dc1 +5": False,
     "power_off dc2 +5; wait +5; power_off dc1 +0; power_on b1 +5; force dc2 off +15": True,
-    "restore dc1 1 +15; promote dc3 +5; restore dc3 1 +15": True,
+    "restore dc1 1 +15; promote dc3 +5; restore dc3 1 +15": False,
 }
 """The steps, and whether the operator then has to resume the sharing."""
 
