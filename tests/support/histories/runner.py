@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import traceback
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -67,16 +68,21 @@ def play(history: History) -> Outcome:
                     run.play_under_load()
             run.verify()
         except (AssertionError, SafetyViolation) as error:
-            run.failures.append(str(error) or repr(error))
+            run.failures.append(_describe(error))
         run.summarise()
     return outcome
+
+
+def _describe(error: BaseException) -> str:
+    """Returns the message of a failed check, or else where it has failed."""
+    return str(error) or "".join(traceback.format_exception(error, limit=-4))
 
 
 def _problem(check: Callable[..., object], *arguments: object) -> str:
     try:
         check(*arguments)
     except AssertionError as error:
-        return str(error) or repr(error)
+        return _describe(error)
     return ""
 
 
