@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
+from unittest import mock
 
 import pytest
 
@@ -16,7 +17,7 @@ from tests.sim.federation.layouts import (
     two_datacenters,
 )
 from tests.support.simulation.commands import run_blocking
-from tests.support.simulation.federation import Federation
+from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 from tests.support.simulation.templates import Layout, Template
@@ -158,3 +159,13 @@ def test_a_failure_in_a_fork_fails_the_test(templates: Callable[[Layout], Templa
     ):
         with pytest.raises(pytest.fail.Exception, match=report):
             template.run(scenario)
+
+
+@pytest.mark.ci
+def test_a_simulated_command_does_not_swallow_an_interrupt_of_the_tests() -> None:
+    with (
+        simulate() as federation,
+        mock.patch("proconsul.cli.main._dispatch", side_effect=KeyboardInterrupt),
+        pytest.raises(KeyboardInterrupt),
+    ):
+        federation.machine("dc1", "s1", "server").try_run("version")

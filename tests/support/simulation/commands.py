@@ -20,6 +20,7 @@ from proconsul.cli.main import main
 from proconsul.util.address import Address
 
 _TOKEN = "CONSUL_HTTP_TOKEN"
+_INTERRUPTED = 130
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ def _exported(token: str) -> Iterator[None]:
 
 
 async def run_command(words: Sequence[str], token: str = "") -> Result:
-    """Runs `proconsul WORDS...`."""
+    """Runs `proconsul WORDS...`. Raises `KeyboardInterrupt` if the command has caught the tests' Ctrl-C."""
     both = bytearray()
     own = _Captured(both)
     with (
@@ -79,6 +80,8 @@ async def run_command(words: Sequence[str], token: str = "") -> Result:
         io.TextIOWrapper(_Captured(both), encoding="utf-8", write_through=True) as stderr,
     ):
         status = await run_blocking(lambda: main(words), stdout, stderr, token)
+        if status == _INTERRUPTED:
+            raise KeyboardInterrupt
         return Result(
             status, both.decode(errors="replace"), own.getvalue().decode(errors="replace")
         )
