@@ -15,6 +15,7 @@ from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEnt
 from proconsul.federation.shared_keys import obstacles
 from proconsul.federation.sync import acl_plan, feed, publisher, replica
 from proconsul.gitops import ownership
+from proconsul.util.refusal import Refusal
 
 _DIAL_DIRECTLY = """
 import json, pathlib, socket, sys
@@ -74,6 +75,11 @@ def commands_commit_one_by_one() -> AbstractContextManager[object]:
         return [refusal for command in commands for refusal in await commit(context, [command])]
 
     return mock.patch.object(replica, "commit_batch", one_by_one)
+
+
+def lists_are_compared_without_a_reason() -> AbstractContextManager[object]:
+    """A site falls back to lists, although it knows that all servers run this build."""
+    return mock.patch.object(replica, "obstacle", return_value=Refusal("it was planted"))
 
 
 def live_token_is_deleted_early() -> AbstractContextManager[object]:

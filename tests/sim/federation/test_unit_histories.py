@@ -18,6 +18,7 @@ from tests.support.histories.runner import play
 SHORT = History.parse("600000 single:relay single:branch; wait +2")
 SYMPTOMS = {
     planted_faults.commands_commit_one_by_one: "that no primary has had",
+    planted_faults.lists_are_compared_without_a_reason: "that no primary has had",
     planted_faults.live_token_is_deleted_early: "that no primary has had",
     planted_faults.primary_repeats_an_old_state: "of an earlier state than it has had",
     planted_faults.compared_counts_as_arrived: "that count as arrived",
@@ -40,6 +41,15 @@ def test_sites_have_only_states_that_a_primary_had(history: History) -> None:
     if outcome.failure:
         pytest.fail(outcome.report(), pytrace=False)
     assert all(outcome.counts[name] for name in ("site states", "arrivals", "pending"))
+
+
+@pytest.mark.nightly
+def test_a_site_that_restarts_without_one_of_its_servers_catches_up_by_lists() -> None:
+    history = "600000 single three; power_off dc2 +5; wait +5; power_on b1 +0; power_on b2 +15"
+    outcome = play(History.parse(history))
+    if outcome.failure:
+        pytest.fail(outcome.report(), pytrace=False)
+    assert "states between lists" in outcome.counts
 
 
 @pytest.mark.nightly
