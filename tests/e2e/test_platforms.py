@@ -209,7 +209,7 @@ def test_rpm_installs_replaces_and_erases_the_packages(
     tmp_path: Path, release: Path, packages: Path, debian_13: Path
 ) -> None:
     """RPM runs on Debian, so this covers neither the names of the dependencies nor SELinux."""
-    for version in ("3.10", "3.11", "3.13", "3.15"):
+    for version in ("3.10", "3.11", "3.13", "3.16"):
         (spec := tmp_path / "system.spec").write_text(SYSTEM_SPEC.format(version=version))
         run(peers.rpmbuild(), "-bb", f"--define=_topdir {tmp_path}", spec)
     shutil.copytree(release, tmp_path / "new", ignore=shutil.ignore_patterns("*.deb", "*aarch64*"))
@@ -219,9 +219,9 @@ def test_rpm_installs_replaces_and_erases_the_packages(
         boot([machine], packages)
         _install_downloads(machine, "rpm")
         machine.types('cd /mnt/machines; rpm() { command rpm --force-debian "$@" < /dev/null; }')
-        for version in ("3.10", "3.15"):
+        for version in ("3.10", "3.16"):
             refusal, _ = machine.tries(f"rpm -U RPMS/*/python3-{version}-* new/*.rpm", SLOW_S)
-            assert "python3 < 3.15~) is needed" in refusal
+            assert "python3 < 3.16~) is needed" in refusal
         machine.types("rpm -U RPMS/*/python3-3.11-* new/*.rpm", SLOW_S)
         _set_up(machine)
         _check_only_the_agent_restarts(machine, "rpm --reinstall new/*.rpm")
