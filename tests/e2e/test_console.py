@@ -600,6 +600,24 @@ def test_a_peering_is_created_diagnosed_and_deleted(console: Console) -> None:
 
 
 @pytest.mark.nightly
+def test_ended_findings_do_not_take_the_lanes_of_ongoing_ones(console: Console, api: Api) -> None:
+    history = api.get("/v1/internal/federation/history")
+    span = {"Began": history["Since"], "Until": history["Until"]}
+    findings = [(f"old-{number}", "critical", "ended") for number in range(12)]
+    findings += [("cart", "warning", "ongoing"), ("mail", "critical", "ongoing")]
+    entries = [
+        {**span, "Cause": "service-down", "Name": name, "Severity": severity, "End": end}
+        for name, severity, end in findings
+    ]
+    history["Sites"] = [{"Name": "frankfurt", "Unknown": [], "Entries": entries}]
+    console.page.route("**/federation/history*", lambda route: route.fulfill(json=history))
+    console.visit("history")
+    console.shows("The list below has 2 more")
+    labels = console.page.locator(".lanes .lane > span[title]")
+    expect(labels).to_contain_text(["mail", "cart", "old-0"])
+
+
+@pytest.mark.nightly
 def test_the_strings_of_a_peer_stay_text_and_fit_a_phone(console: Console) -> None:
     problem = FindingRow.of(
         IMPORT_REFUSED.found(f"we refuse {quoted(HOSTILE * 4)}", remedy=ask_peer("acme"))

@@ -148,9 +148,7 @@ function chart({ Datacenter, PrimaryDatacenter }, sites, period) {
 function group({ Name, Unknown, Entries }, period) {
   const faults = Entries.filter(({ Severity }) => Severity !== "note");
   const drawn = Entries.filter(({ Cause }) => Cause !== "promotion" && Cause !== "trust-bundle");
-  const lanes = [...Map.groupBy(drawn, labelOf)].sort(
-    ([, [a]], [, [b]]) => +(a.Severity === "note") - +(b.Severity === "note"),
-  );
+  const lanes = [...Map.groupBy(drawn, labelOf)].sort(([, a], [, b]) => rank(a) - rank(b));
   const pins = Entries.filter(({ Cause }) => Cause === "promotion").map(
     ({ Began, Reason }) =>
       html`<i class="pin primary" style="left: ${percent(Date.parse(Began), period)}%" title=${Reason} />`,
@@ -168,6 +166,16 @@ function group({ Name, Unknown, Entries }, period) {
       ${lanes.slice(0, LANES_MAX).map(([label, entries]) => lane(label, entries, period))}
       ${lanes.length > LANES_MAX && html`<p class="muted">The list below has ${lanes.length - LANES_MAX} more.</p>`}
     </div>`;
+}
+
+/**
+ * Only the first lanes are drawn, so ongoing findings precede all others, and critical ones precede warnings.
+ * @param {HistoryEntry[]} entries
+ */
+function rank(entries) {
+  const faults = entries.filter(({ Severity }) => Severity !== "note");
+  const ranks = faults.map((entry) => (entry.End === "ongoing" ? 0 : 2) + (tone(entry) === "bad" ? 0 : 1));
+  return Math.min(4, ...ranks);
 }
 
 /** @param {string} label @param {HistoryEntry[]} entries @param {Period} period */
