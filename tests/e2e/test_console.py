@@ -496,7 +496,7 @@ def test_the_graph_shows_known_traffic_where_it_goes(browser: Browser, world: Wo
 def test_the_graph_of_300_services_stays_legible(console: Console, api: Api) -> None:
     register_callers(api, 300)
     console.visit("traffic?q=team-")
-    console.shows("30 worst and busiest of 900 calls")
+    console.shows("30 worst and busiest of 900 lines")
     console.shows("Lines are the configured upstreams")
     console.evaluates(OVERLAPS, 0)
     console.page.locator(".site", has_text="team-001").press("Enter")
