@@ -49,7 +49,9 @@ ENTRY_KINDS = (
 )
 STATE = {
     # A splicer's directory gets another name at each start, so these are counted.
-    "files": "find /etc /run/proconsul* /var/lib/proconsul-sockets -printf '%p %m %u:%g\\n'"
+    # The agent's heartbeat begins with its first check, and belongs to no task.
+    "files": "find /etc /run/proconsul* /var/lib/proconsul-sockets ! -name 'proconsul-alive-*'"
+    " -printf '%p %m %u:%g\\n'"
     " | sed -E 's/(proconsul-splicer-)[a-z0-9_]+/\\1/' | sort | uniq -c",
     "contents": "find /etc -type f -exec md5sum {} +",
     "hosts": "cat /etc/hosts",
