@@ -24,6 +24,7 @@ from tests.e2e.calls.trial import WATCH_S, Event, Trial
 from tests.e2e.calls.verdict import CHANGE_S, Stop
 
 QUIET_S = 60
+OUTAGE_S = 12
 
 
 def _nothing(trial: Trial) -> None:
@@ -261,11 +262,13 @@ def _turn_critical(trial: Trial) -> None:
 
 def _wan_outage(trial: Trial) -> None:
     """No call can cross until the repair, so the time counts from then. No connection may end."""
-    with trial.calls():
+    link = trial.deployment.layout.link
+    with trial.calls() as traffic:
         trial.deployment.network.cut_wan(on=True)
-        time.sleep(12)
+        time.sleep(OUTAGE_S)
         trial.deployment.network.cut_wan(on=False)
         trial.facts.accident = trial.step("repaired")
+        traffic.backoff_until = trial.facts.accident + link.backoff_s(OUTAGE_S)
         time.sleep(WATCH_S)
 
 
@@ -322,7 +325,7 @@ _ALL = [
     Event("rotate_ca", "The root of the mesh's CA is rotated", _rotate_ca),
     *outages.outages(),
     Event("critical", "An instance fails its requests and its check", _turn_critical),
-    Event("wan_outage", "The WAN is down for 12 s", _wan_outage),
+    Event("wan_outage", f"The WAN is down for {OUTAGE_S} s", _wan_outage),
     Event("small_mtu", "A link drops packets over 1,400 bytes", _small_mtu),
 ]
 EVENTS = {event.name: event for event in _ALL}

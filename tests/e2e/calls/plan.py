@@ -7,6 +7,7 @@ on the other.
 
 from __future__ import annotations
 
+import math
 import zlib
 from dataclasses import dataclass
 
@@ -32,6 +33,11 @@ PATHS = ("local", "ingress", "one gateway", "two gateways", "terminating", "peer
 ACROSS_THE_WAN = PATHS[2:]
 THROUGH_TUNNELS = tuple(path for path in ACROSS_THE_WAN if path != "peered")
 
+RTO_S_MAX = 120.0
+"""Linux's longest retransmission timeout."""
+BACKOFF_RISK = 1e-6
+"""The accepted chance that an intact connection needs longer than `Link.backoff_s`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Link:
@@ -44,6 +50,19 @@ class Link:
     """A request is lost if the mesh delays it for longer."""
     drain_s: int
     """The limit of a drain, which the long-lived connections always exhaust."""
+
+    def backoff_s(self, outage_s: float) -> float:
+        """Returns how long after the end of an outage TCP may still be retransmitting.
+
+        The timeout doubles with each attempt (RFC 6298, section 5.5). In the worst case, an attempt
+        falls just before the repair, and the next pause is the outage plus the first timeout. Each later
+        attempt fails if the segment or its acknowledgement is lost.
+        """
+        failure = 1 - (1 - self.loss) ** 2
+        attempts = math.ceil(math.log(BACKOFF_RISK, failure)) if failure else 1
+        first_timeout_s = max(1.0, 3 * self.round_trip_s)  # sections 2.2 and 2.4
+        pause_s = outage_s + first_timeout_s
+        return sum(min(pause_s * 2**attempt, RTO_S_MAX) for attempt in range(attempts))
 
 
 NEAR = Link("near", 0.0, 0.0, timeout_s=10, drain_s=15)

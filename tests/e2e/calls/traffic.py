@@ -46,6 +46,8 @@ class Traffic:
         self.calls: list[Call] = []
         self.not_working = set(ports)
         """The flows whose latest call did not succeed."""
+        self.backoff_until = 0.0
+        """Until this time, an open connection may be waiting for TCP's next retransmission."""
         self._clients = {flow: Client(*port, self._spawn_reader) for flow, port in ports.items()}
         self._timeout_s = timeout_s
         self._slow_s = slow_s
@@ -91,7 +93,7 @@ class Traffic:
                         self._senders.create_task(send(flow))
                 await self._stopping.wait()
                 for limit in self._unlimited:
-                    limit.reschedule(self._loop.time() + self._timeout_s)
+                    limit.reschedule(self._last_deadline())
             for client in self._clients.values():
                 client.close()
         await asyncio.sleep(0)  # transports close their sockets in the next iteration
@@ -142,7 +144,9 @@ class Traffic:
         limit = asyncio.timeout(self._timeout_s + delay_s)
         try:
             async with limit:
-                if connected_to and not self._stopping.is_set():
+                if connected_to and self._stopping.is_set():
+                    limit.reschedule(self._last_deadline())
+                elif connected_to:
                     limit.reschedule(None)
                     self._unlimited.add(limit)
                 yield call
@@ -153,6 +157,10 @@ class Traffic:
         finally:
             self._unlimited.discard(limit)
             call.ended = time.monotonic()
+
+    def _last_deadline(self) -> float:
+        """Returns when an open connection counts as cut, once the event has ended."""
+        return max(self._loop.time(), self.backoff_until) + self._timeout_s
 
     async def _pause(self, seconds: float | None) -> None:
         with suppress(TimeoutError):

@@ -34,6 +34,11 @@ def test_the_plan_covers_all_pairs() -> None:
         assert {(row[first], row[second]) for row in rows} == pairs
 
 
+def test_only_a_lossy_link_gets_time_for_several_retransmissions() -> None:
+    assert NEAR.backoff_s(12) == 13
+    assert TUNNEL.backoff_s(12) == pytest.approx(13.8 + 27.6 + 55.2 + 110.4 + 120)
+
+
 def leaves(kind: inspect.Type, value: Any, path: str) -> Iterator[tuple[str, str]]:
     """Yields every field below a type, with each value that it has in the JSON, or with "None"."""
     match kind:
