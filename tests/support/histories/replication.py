@@ -207,7 +207,8 @@ class ReplicationChecks:
         Either they have written it, or tokens were deleted from such a state before the next whole one.
         """
         if (site, state.unit, command) not in self._listed:
-            rows, earlier = state.replicated(site), before.replicated(site)
+            rows = state.replicated(site)
+            earlier = before.replicated(site)
             deletes_tokens = rows.items() <= earlier.items() and all(
                 key[0] == "token" for key in earlier.keys() - rows.keys()
             )

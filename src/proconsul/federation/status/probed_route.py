@@ -241,6 +241,12 @@ class ProbedRoute(DatacenterRow, frozen=True, kw_only=True):
         code = storage.SERVER_AWAITED.code
         return next((row for row in self.health_faults if row.cause == code), None)
 
+    @property
+    def not_joined(self) -> ProbeFinding | None:
+        """The finding that the reporting server has never been in a Raft configuration."""
+        code = storage.NOT_JOINED.code
+        return next((row for row in self.health_faults if row.cause == code), None)
+
     def maintenance_of(self, node: str) -> ProbeFinding | None:
         """Returns the finding that an operator has taken the gateway on `node` out of service."""
         rows = (row for row in self.found_by(FoundBy.HEALTH) if row.node == node)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from proconsul.domain.diagnosis.causes import calls, edge, health, routes, storage
+from proconsul.domain.diagnosis.causes import calls, edge, health, routes
 from proconsul.domain.diagnosis.causes.machine import SERVICE_NOT_RESTORED
 from proconsul.domain.diagnosis.findings import Finding, Severity, declared_in
 from proconsul.domain.diagnosis.ordering import root_causes_first
@@ -137,6 +137,7 @@ def awaited_server(links: ObservedLinks | Unobserved, here: str) -> Finding | No
 
 def not_joined(links: ObservedLinks | Unobserved, here: str) -> Finding | None:
     """Returns the finding that this server has never been in a Raft configuration, if so."""
-    own = None if isinstance(links, Unobserved) or not links.probes else links.probes.towards(here)
-    rows = own.health_faults if own else ()
-    return next((row.finding() for row in rows if row.cause == storage.NOT_JOINED.code), None)
+    if isinstance(links, Unobserved) or not links.probes:
+        return None
+    own = links.probes.towards(here)
+    return own.not_joined.finding() if own and own.not_joined else None
