@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -172,7 +172,8 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
 
     node = _node(tmp_path, our_id, ours, fsm, timeout_s=30)
     await node.start()
-    with consul.running(raft_multiplier=3):
+    with ExitStack() as running:
+        running.enter_context(consul.running(raft_multiplier=3))
         # The real server leads: it needs our vote, and sends us its snapshot, then entries.
         await eventually(
             partial(asyncio.to_thread, lambda: consul.get("/v1/status/leader") not in (None, b'""'))
@@ -190,7 +191,9 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
         assert template[0] == KVS
         assert int(node.stats()["last_snapshot_index"]) > 0
         assert {s.id for s in node.configuration()[0].servers} == {consul.id, our_id}
-        await node.aclose()
+        # Ours cannot be elected with a shorter log, so it must not miss the leader's own writes.
+        await asyncio.to_thread(running.close)
+    await node.aclose()
 
     # Restart both. Ours now has the shorter timeout, and leads. Its lease is half of that timeout, which a
     # busy machine must not exceed.
