@@ -81,7 +81,7 @@ def test_the_missing_permission_is_named_until_there_is_none(world: World) -> No
 
     primary = world.api(world.host("dc1-s1"))
     _restart_with(world, _token(primary, "read"))
-    measured("with one that may only read", lambda: _denied(world, 'lacks `operator = "write"`'))
+    measured("with one that may only read", lambda: _denied(world, 'lacks operator = "write"'))
 
     _restart_with(world, _token(primary, "write"))
     proven("with one that may write", proof.federation_states, world)

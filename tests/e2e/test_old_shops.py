@@ -69,7 +69,7 @@ def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(
         _wait_for_release(hub, "shop1", OLDEST)
     _wait_for_release(hub, "shop2", OLDEST)
 
-    hub.types("cd $(mktemp -d) && mkdir new && cp ~/new/*.deb ~/dist/proconsul-envoy_*.deb new")
+    hub.types("cd $(mktemp -d) && mkdir new && cp ~/new/*.deb new")
     _stop_at_a_shop_that_does_not_respond(hub)
     hub.types("echo 'shop[1:2]' > shops.ini")
     _stop_at_a_shop_whose_new_agent_fails(hub)

@@ -250,6 +250,8 @@ def test_every_command_type_that_consul_knows_has_a_sample() -> None:
         MessageType.RECORD,  # never proposed beside Consul
         MessageType.SERVICE_INTENTIONS,
         MessageType.KEY_COPY,
+        MessageType.ENTRY_TRANSACTION,
+        MessageType.BATCH,
     }
 
 
