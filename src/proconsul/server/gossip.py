@@ -173,6 +173,10 @@ class ServerGossip:
             if server.member.status is not MemberStatus.LEFT
         }
 
+    def unverified_servers(self) -> list[Member]:
+        """Returns the servers that gossip names, and that have never responded. Decide nothing by them."""
+        return [hint for members in self._verified() for hint in members.unverified()]
+
     async def look_for_peers(self, raft: RaftNode) -> None:
         """Asks the peers of Raft that seem absent, since gossip may conceal them, until cancelled."""
         while True:

@@ -150,7 +150,7 @@ def test_forged_versions_block_no_write_revocation_or_promotion(federation: Fede
     assert "old" in in_gossip(s1)
     assert s1.put("/v1/config", NEWER)
     s1.run("tls cert revoke -node c1")
-    federation.promote("dc2")
+    assert "only gossip knows old.dc2," in federation.promote("dc2")
 
 
 @starts_from(large_primary_and_secondary)

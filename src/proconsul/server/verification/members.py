@@ -85,6 +85,13 @@ class VerifiedMembers:
         hint = self._pool.member(name)
         return self._as_client(hint) if hint is not None else None
 
+    def unverified(self) -> list[Member]:
+        """Returns the servers that only gossip knows. Anybody with its key may have invented them."""
+        hints = (row for row in self._pool.members() if row.name not in self._servers)
+        return [
+            hint for hint in hints if (meta := server_of(hint)) and self._admits(meta.datacenter)
+        ]
+
     def may_exist(self, name: str) -> bool:
         """Returns True for a member, and for a server that has yet to be verified."""
         return name in self._servers or self._pool.member(name) is not None

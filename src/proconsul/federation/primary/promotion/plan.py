@@ -45,6 +45,9 @@ from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.goquote import go_quote
 
 NAMES_MAX = 8
+UNVERIFIED_S = 6.0
+"""How long a plan waits for a server of Consul that has just joined to confirm that it exists."""
+UNVERIFIED_POLL_S = 0.1
 
 
 class Planner:
@@ -109,6 +112,7 @@ class Planner:
             refusal = f"{request.target} is a branch, which is never promoted: name a full member"
             primary = self._identity.primary_datacenter
             return PromotionPlan(primary, request.target, refusals=(refusal,))
+        await self._wait_for_unverified()
         removed = roles.removed
         servers = [s for s in self._gossip.servers().values() if s.meta.datacenter not in removed]
         members = [server.member for server in servers]
@@ -127,6 +131,7 @@ class Planner:
         if not any(member.tags.get("dc") == request.target for member in members):
             findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
+        findings.update(_unverified_consul(self._gossip.unverified_servers()))
         findings.update(_declarations(roles, request))
         findings.update(self._lost_records(request, [server.meta for server in servers]))
         findings.update(self._suspensions(request.target, responses))
@@ -140,6 +145,14 @@ class Planner:
             if request.force and primary != request.target
             else (),
         )
+
+    async def _wait_for_unverified(self) -> None:
+        """Only a verified server is a reason to refuse. This one may be invented, so the wait is limited."""
+        for _ in range(round(UNVERIFIED_S / UNVERIFIED_POLL_S)):
+            hints = self._gossip.unverified_servers()
+            if not consul_agents(hint for hint in hints if hint.status is MemberStatus.ALIVE):
+                return
+            await asyncio.sleep(UNVERIFIED_POLL_S)
 
     async def _inspect(
         self, to: Destination, request: PromoteRequest
@@ -356,6 +369,16 @@ def _declarations(roles: Roles, request: PromoteRequest) -> Iterator[tuple[str, 
                 f" and run `proconsul federation site -{flag}=false {target}`",
                 not request.force,
             )
+
+
+def _unverified_consul(hints: list[Member]) -> Iterator[tuple[str, bool]]:
+    """Yields a warning. A refusal would let anybody with the gossip key prevent a promotion."""
+    if names := ", ".join(sorted(set(consul_agents(hints)))[:NAMES_MAX]):
+        yield (
+            f"only gossip knows {names}, and says that HashiCorp Consul runs there, which cannot follow"
+            f" a promotion. If that is true, {MANUAL_PROCEDURE}",
+            False,
+        )
 
 
 def consul_agents(members: Iterable[Member]) -> list[str]:
