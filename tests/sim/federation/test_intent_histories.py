@@ -21,10 +21,15 @@ SHORT = History.parse(
     " apply dc2 ops +3;"
     " delete dc1 branches:web db +0; apply dc1 ops +0; deny dc1 web db +0; disconnect dc1 web db +3;"
     " edit team extra prefix=prices/ to=* +0; apply dc1 team +0;"
-    " write dc1 prices prefix=prices/ to=branches,dc2 +0; put dc1 prices/eu/milk 2 +3;"
+    " leave dc3 cut +0; write dc1 prices prefix=prices/ to=branches,dc2 +0;"
+    " put dc1 prices/eu/milk 2 +3; come_back dc3 +3;"
     " promote dc2 +3; put dc1 prices/eu/milk 3 +0; put dc2 prices/eu/milk 4 +0"
 )
-"""It meets each of the planted faults."""
+"""It meets each of the planted faults.
+
+An edit can only freeze a copy that differs from the primary's keys when the edit arrives. So dc3 is away
+until both the prefix and a key have changed. A site that is present may get the two changes one by one.
+"""
 WITH_PEOPLE = History.parse(
     "500000 single:relay single:relay single:branch:outbound-only;"
     " write dc1 db *=allow branches:web=allow +0; add_person dc2 ada +3; add_person dc1 bob +3;"
