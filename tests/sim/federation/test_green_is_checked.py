@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 from unittest import mock
@@ -10,6 +11,7 @@ import pytest
 
 from proconsul.domain.federation.remedies import GONE
 from proconsul.domain.federation.states import InspectRequest
+from proconsul.net.tls_errors import TlsClientCertificateError
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
 from tests.support.simulation.federation import Federation
@@ -51,7 +53,8 @@ def test_the_faults_of_a_client_are_seen_from_another_datacenter(
     federation: Federation, machines: list[Machine]
 ) -> None:
     s1, _, c2 = machines
-    with mock.patch.object(c2.agent.core.pool, "probe", side_effect=TimeoutError):
+    refusal = TlsClientCertificateError("the peer refused our certificate")
+    with mock.patch.object(c2.agent.core.pool, "probe", side_effect=refusal):
         assert "c2 is alive in gossip" in finding(s1, "machine-locked-out")["Reason"]
     c2.clock_offset_s = 600
     assert "c2 is 600 s ahead" in finding(s1, "clock-skew")["Reason"]
@@ -76,6 +79,24 @@ def test_a_machine_that_misses_one_deadline_is_not_locked_out(federation: Federa
     with mock.patch.object(s1.agent.core.pool, "probe", side_effect=[TimeoutError, None]) as probe:
         assert s1.get("/v1/internal/federation-status")["Healthy"]
     assert probe.call_count == 2
+
+
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_machine_that_misses_every_deadline_is_not_checked(federation: Federation) -> None:
+    async def respond_late(*_: object) -> None:
+        await asyncio.sleep(5)
+
+    (s1,) = federation.of("dc1")
+    federation.until(s1.status)
+    federation.sleep(1)
+    with mock.patch.object(s1.agent.core.pool, "probe", respond_late):
+        report = s1.get("/v1/internal/federation-status")
+    (found,) = (row for row in report["Findings"] if row["Severity"] in FAULTS)
+    assert (found["Cause"], found["Severity"], found["Node"]) == ("not-checked", "unknown", "s1")
+    assert "enrol" not in [step["Action"] for step in found["Steps"]]
+    assert not report["Healthy"]
+    federation.until(s1.status)
 
 
 @pytest.mark.ci

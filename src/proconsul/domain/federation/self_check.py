@@ -12,6 +12,7 @@ QUERY = "proconsul:self-check"
 SELF_CHECK_S = 1.2
 """An agent responds within this time."""
 TOO_SLOW = f"no response in {SELF_CHECK_S} s, so it or the servers may be overloaded"
+"""The `rpc_error` of a check that timed out. Leaders compare it, so all releases need the same string."""
 
 # Serf allows 1024 bytes for a response.
 ERROR_CHARS_MAX = 200

@@ -108,7 +108,7 @@ MACHINE_SILENT = PlainCause(
     "machine-silent",
     Component.MACHINE,
     Severity.CRITICAL,
-    "A listed machine is off or has not started yet.",
+    "A listed machine is off, has not started yet, or does not respond.",
     investigate(
         "start it, give it a server's new address with `proconsul setup -via`, or revoke it"
         " with `proconsul machines revoke`"
@@ -220,7 +220,7 @@ UNCHECKED = PlainCause(
     "not-checked",
     Component.DATACENTER,
     Severity.UNKNOWN,
-    "A server or the leader did not report on its health.",
+    "A server or the leader did not report on its health, or a machine did not finish its check in time.",
     look_there(DATACENTER),
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
     branch_may_report=True,

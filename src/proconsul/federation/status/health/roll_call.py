@@ -175,7 +175,9 @@ def _evaluate(
     enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
     if skew := faults.clock_skew((datacenter, leader), (datacenter, node), check.unix_s - now_s):
         yield skew
-    if error := f"its certificate {check.certificate}" if check.certificate else check.rpc_error:
+    is_late = check.rpc_error == TOO_SLOW
+    refusal = "" if is_late else check.rpc_error
+    if error := f"its certificate {check.certificate}" if check.certificate else refusal:
         yield health.MACHINE_LOCKED_OUT.found(
             f"the machine {node} is alive in gossip, but cannot call its servers: {error!r}",
             remedy=wait("certificates are renewed automatically") + enrol,
@@ -202,6 +204,18 @@ def _evaluate(
         yield health.LEAF_INVALID.found(
             f"proxies on {node} use {check.bad_leaves} certificates that are expired or not yet valid",
             node=node,
+        )
+    if is_late:  # It comes last, so that it hides no known fault.
+        yield health.UNCHECKED.found(
+            f"the machine {node} is alive in gossip, but did not finish its test calls to its servers"
+            f" within {SELF_CHECK_S} s, so it is unknown whether its certificate and tokens work",
+            datacenter=datacenter,
+            node=node,
+            remedy=remedies.investigate(
+                "check whether {node} or its servers are overloaded, and whether a firewall drops its"
+                " packets to their RPC port",
+                node=node,
+            ),
         )
 
 
