@@ -24,15 +24,30 @@ def test_the_printed_commands_repair_the_restore_of_an_acceptor_of_consul(tmp_pa
     with closing(Agents(tmp_path)) as agents:
         acceptor = Side(agents, "east", current())
         dialer = Side(agents, "west", OURS)
-        for cause in ("unknown-at-peer", "secret-refused"):
-            snapshot = snapshot_of(acceptor)
-            token = acceptor.token()
-            until(lambda: dialer.establish(token) or True)  # noqa: B023 - Consul's certificate may be late
-            changes_arrive(acceptor, dialer, len(cause))
-            restore(acceptor, snapshot)
-            acceptor.servers[0].stop()  # Consul keeps the open stream across a restore
-            acceptor.servers[0].start()
-            heal(dialer, acceptor, cause)
+        without_peering = snapshot_of(acceptor)
+        token = acceptor.token()
+        until(lambda: dialer.establish(token) or True)  # Consul's certificate may be late
+        changes_arrive(acceptor, dialer, 1)
+
+        # If a restore removes the peering, Consul terminates the open stream as for a deletion.
+        restore(acceptor, without_peering)
+        assert "restore" in problem_of(dialer, "terminated")["Reason"]
+        heal(dialer, acceptor, "terminated")
+        changes_arrive(acceptor, dialer, 2)
+
+        dialer.servers[0].stop()  # so it misses the termination
+        restore(acceptor, without_peering)
+        dialer.servers[0].start()
+        heal(dialer, acceptor, "unknown-at-peer")
+        changes_arrive(acceptor, dialer, 3)
+
+        with_old_secret = snapshot_of(acceptor)
+        dialer.establish(acceptor.token())
+        changes_arrive(acceptor, dialer, 4)
+        restore(acceptor, with_old_secret)
+        acceptor.servers[0].stop()  # Consul keeps the stream open if the peering still exists
+        acceptor.servers[0].start()
+        heal(dialer, acceptor, "secret-refused")
 
 
 def test_a_leader_of_consul_says_only_whether_the_stream_is_up(tmp_path: Path) -> None:

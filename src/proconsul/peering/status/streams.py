@@ -56,7 +56,9 @@ def stream_problem(local: LocalSide, connection: Connection) -> Finding | None:
         return causes.DELETING.found("the peering was deleted here")
     if peering.state == TERMINATED:
         remedy = remedies.peer_anew(here, peering.name, is_dialer=peering.is_dialer)
-        return causes.TERMINATED.found("the peer has deleted the peering", remedy=remedy)
+        # Consul sends the same message in both cases.
+        reason = "the peer has deleted the peering, or has lost it in a restore"
+        return causes.TERMINATED.found(reason, remedy=remedy)
     if not peering.is_live:
         return causes.UNKNOWN_STATE.found(
             f"a later version gave the peering the state {peering.state}, so the peer has no access",

@@ -69,7 +69,7 @@ TERMINATED = PlainCause(
     "terminated",
     Component.STREAM,
     Severity.CRITICAL,
-    "The peer has deleted the peering.",
+    "The peer has deleted the peering, or runs Consul and has lost it in a restore.",
     _PEER_ANEW,
 )
 UNKNOWN_STATE = PlainCause(
