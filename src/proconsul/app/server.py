@@ -138,6 +138,10 @@ class Server:
         own_id = self.config.identity.node_id
         has_log = await self._consensus.disk.prepare(known, own_id, self._cluster.poll)
         await self.standing.load(has_state=has_log and takeover is None)
+        if directory := self._consensus.disk.directory:
+            remembered = self.context.replicas.remembered
+            await remembered.load(directory)
+            _ = self._scope.supervise("capabilities-file", partial(remembered.keep_file, directory))
         await self.raft.start()
         begin = partial(lost_state.begin_alone, self.context, self.standing, self._scope)
         await bootstrap_alone(self.config, self.raft, begin, self._scope)

@@ -26,7 +26,7 @@ class ServerRelease(NamedTuple):
     name: str
     release: Release
     is_assumed: bool = False
-    """True if gossip does not know the server, so that `release` is the oldest possible one."""
+    """True if gossip does not know the server, so that `release` is remembered, or the oldest possible."""
 
     @property
     def remedy(self) -> str:

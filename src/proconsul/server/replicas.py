@@ -8,13 +8,14 @@ from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD, proconsul_release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.entry import DELETE, UPSERT_WITH_STATUS_CAS
 from proconsul.domain.requirements import command_requirements, guarded_needs
 from proconsul.raft.node import RaftNode
+from proconsul.server.peer_capabilities import PeerCapabilities
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
 from proconsul.state.store import Store
@@ -47,6 +48,7 @@ class ReplicaTracker:
         self._store = store
         self._router = router
         self._servers_for = servers_for
+        self.remembered = PeerCapabilities(identity.node_id)
         self.joining: ServerMeta | None = None
         """A server that is just being added to Raft."""
 
@@ -62,10 +64,12 @@ class ReplicaTracker:
     def _replica(self, peer: RaftPeer, server: ServerMeta | None) -> ServerRelease:
         if peer.id == self._identity.node_id:
             return ServerRelease(self._identity.node_name, THIS_BUILD)
-        if server is None:
-            name = f"the server {peer.id} at {peer.address}"
-            return ServerRelease(name, oldest_reader(self._store.tables), is_assumed=True)
-        return server.replica
+        if server is not None:
+            return server.replica
+        release = oldest_reader(self._store.tables)
+        if (remembered := self.remembered.get(peer.id)) is not None:
+            release = proconsul_release(remembered | release.capabilities)
+        return ServerRelease(f"the server {peer.id} at {peer.address}", release, is_assumed=True)
 
     def check_command(self, type_: MessageType, request: object) -> Capability | None:
         """Returns the capabilities for a command's guard, if it needs one.

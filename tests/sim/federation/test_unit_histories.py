@@ -44,12 +44,11 @@ def test_sites_have_only_states_that_a_primary_had(history: History) -> None:
 
 
 @pytest.mark.nightly
-def test_a_site_that_restarts_without_one_of_its_servers_catches_up_by_lists() -> None:
+def test_a_site_that_restarts_without_one_of_its_servers_has_only_whole_states() -> None:
     history = "600000 single three; power_off dc2 +5; wait +5; power_on b1 +0; power_on b2 +15"
     outcome = play(History.parse(history))
     if outcome.failure:
         pytest.fail(outcome.report(), pytrace=False)
-    assert "states between lists" in outcome.counts
 
 
 @pytest.mark.nightly

@@ -3,9 +3,6 @@
 - A unit at a site is its view of one of these states, except for tokens that a later state has deleted.
 - It never returns to an earlier state of the same primary, and such a token does not return either.
 - `Federation.Arrival` counts a site only if it has the primary's state at the call, or a later one.
-
-A site compares lists while gossip does not know one of its servers, and lists do not arrive whole. The first
-rule exempts only those commits. Lists for any other reason are a fault, since all servers run this build.
 """
 
 from __future__ import annotations
@@ -23,8 +20,6 @@ from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.log.batch import BATCHED_TYPES
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import MessageType
-from proconsul.federation.sync.follower import Follower
-from proconsul.raft.node import RaftNode
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.membership import MembershipTracker
 from tests.support.histories.ledger import Ledger
@@ -36,8 +31,6 @@ from tests.support.simulation.safety import require
 _REWINDING = re.compile(r"\b(restore|lose_\w+|return_disk|empty|recover|clone|replace|remove) ")
 _FORKING = re.compile(r"\b(return_disk|empty|recover|clone) ")
 _COPYING = {*BATCHED_TYPES, MessageType.BATCH} - {MessageType.CONNECT_CA}
-_UNITS = {"acl": Unit.ACLS, "config": Unit.CONFIG}
-"""By the name of a `Follower`."""
 
 
 class _PrimaryState(NamedTuple):
@@ -68,8 +61,6 @@ class ReplicationChecks:
         """By log entry, for the followers and for a server that applies its log again."""
         self._committed: dict[tuple[str, Unit], list[UnitState]] = defaultdict(list)
         self._copying_entries: dict[str, set[int]] = defaultdict(set)
-        self._listed: set[tuple[str, Unit, int]] = set()
-        """The site, unit and hash of each command that was proposed while an unknown server forced lists."""
         self._may_rewind = False
         """True once a site may have lost what it has reported."""
         self._may_fork = False
@@ -113,35 +104,6 @@ class ReplicationChecks:
         with (
             mock.patch.object(RaftFsm, "apply", applied),
             mock.patch.object(MembershipTracker, "learn", learned),
-            self._observing_lists(),
-        ):
-            yield
-
-    @contextmanager
-    def _observing_lists(self) -> Iterator[None]:
-        propose = RaftNode.apply
-        wait = Follower._until_unobstructed  # The lists run for as long as this call.
-        listing: set[Any] = set()
-
-        async def waited(follower: Any) -> None:
-            if any(server.is_assumed for server in follower._context.raft_servers().replicas):
-                listing.add(follower)
-            try:
-                await wait(follower)
-            finally:
-                listing.discard(follower)
-
-        def proposed(raft: Any, data: bytes, deadline: float) -> Any:
-            self._listed.update(
-                (follower._context.datacenter, _UNITS[follower._name], hash(data))
-                for follower in listing
-                if follower._context._raft is raft
-            )
-            return propose(raft, data, deadline)
-
-        with (
-            mock.patch.object(Follower, "_until_unobstructed", waited),
-            mock.patch.object(RaftNode, "apply", proposed),
         ):
             yield
 
@@ -192,31 +154,8 @@ class ReplicationChecks:
             for other in self._contexts():
                 self._sample(other)
             position = _Position() if self._may_fork else self._positions[store, unit]
-            if self._is_left_by_lists(site, before, state, entry[2]):
-                self.counts["states between lists"] += 1
-            else:
-                position = self._advance(site, state, position, entry[0])
-            self._positions[store, unit] = position
+            self._positions[store, unit] = self._advance(site, state, position, entry[0])
         self._results[site, unit, *entry] = state, self._positions[store, unit]
-
-    def _is_left_by_lists(
-        self, site: str, before: UnitState, state: UnitState, command: int
-    ) -> bool:
-        """Returns True if lists explain why no primary has had this state. `command` is the entry's hash.
-
-        Either they have written it, or tokens were deleted from such a state before the next whole one.
-        """
-        if (site, state.unit, command) not in self._listed:
-            rows = state.replicated(site)
-            earlier = before.replicated(site)
-            deletes_tokens = rows.items() <= earlier.items() and all(
-                key[0] == "token" for key in earlier.keys() - rows.keys()
-            )
-            if not deletes_tokens or any(self._matches(site, before)):
-                return False
-            if not any(listed[:2] == (site, state.unit) for listed in self._listed):
-                return False
-        return not any(self._matches(site, state))
 
     def _advance(self, site: str, state: UnitState, position: _Position, index: int) -> _Position:
         rows = state.replicated(site)

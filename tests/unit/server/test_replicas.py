@@ -20,8 +20,10 @@ from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
+from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import ProconsulError
 
@@ -92,6 +94,17 @@ def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
     command = encode_command(MessageType.CONFIG_ENTRY, WRITE)
     assert leader.fsm.apply(1, encode_guard(Capability.HOST_REWRITE_OPT_OUT, command)) is True
     assert leader.check()
+
+
+def test_an_unknown_server_has_the_capabilities_that_it_last_confirmed() -> None:
+    leader = Leader(None)
+    member = Member("s2", ("s2", 8301), {}, MemberStatus.ALIVE)
+    leader.replicas.remembered.update([VerifiedServer(member, server("s2", CURRENT), True)], [])
+    assert leader.replicas.current().capabilities == THIS_BUILD.capabilities
+
+    leader.replicas.remembered.update([VerifiedServer(member, server("s2", RELEASE_0_2), True)], [])
+    with pytest.raises(ProconsulError, match=r"may have a server .* start the server s2"):
+        leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
 
 
 @pytest.mark.usefixtures("_newer_field")

@@ -39,6 +39,7 @@ class ServerEvents:
         on_member_event: Callable[[bool, PoolEvent], None] | None,
     ) -> None:
         self._context = consensus.context
+        self._raft = consensus.raft
         self._readiness = consensus.readiness
         self._cluster = cluster
         self._forwarder = forwarder
@@ -97,6 +98,10 @@ class ServerEvents:
         self._cluster.leadership.members_changed(event)
         is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
         if is_alive and any(map(server_of, event.members)):
+            self._context.replicas.remembered.update(
+                self._cluster.network.gossip.verified_lan.servers(),
+                (peer.id for peer in self._raft.configuration()[0].servers),
+            )
             self._cluster.bootstrapper.server_joined()
             self._cluster.standing.look_again()
 
