@@ -56,7 +56,7 @@ class Fleet:
         self._calls: list[tuple[Node, int, str]] = []
         """The caller, its local port, and the datacenter that has to respond."""
         hub.run(f"{TILL} dc1 > application.log 2>&1 &")
-        _add_service(hub, "orders -port 8080")
+        hub.add_service("orders -port 8080")
         hub.run("proconsul intention create branches:till orders")
         hub.run("proconsul intention create dc:dc1/office till")
 
@@ -64,7 +64,7 @@ class Fleet:
         """Returns once the branch has called the hub."""
         shop.join(self.hub, "-branch -outbound-only -service till")
         shop.run(f"{TILL} {shop.datacenter} > application.log 2>&1 &")
-        _add_service(shop, f"till -port 8080 -upstream orders.dc1:{UPSTREAM_PORT}")
+        shop.add_service(f"till -port 8080 -upstream orders.dc1:{UPSTREAM_PORT}")
         self.shops.append(shop)
         self._calls.append((shop, UPSTREAM_PORT, "dc1"))
         _await_calls(self._calls[-1:])
@@ -73,7 +73,7 @@ class Fleet:
         """Starts a sidecar that has every branch as an upstream."""
         ports = dict(enumerate((shop.datacenter for shop in self.shops), UPSTREAM_PORT))
         upstreams = (f"-upstream till.{name}:{port}" for port, name in ports.items())
-        _add_service(self.hub, f"office {' '.join(upstreams)}")
+        self.hub.add_service(f"office {' '.join(upstreams)}")
         self._calls += ((self.hub, port, name) for port, name in ports.items())
         _await_calls(self._calls)
 
@@ -143,13 +143,6 @@ class Fleet:
                     with suppress(ProcessLookupError):
                         os.kill(pid, number)
                 time.sleep(pause_s)
-
-
-def _add_service(node: Node, arguments: str) -> None:
-    output = node.until(f"proconsul services add -dir own {arguments}")
-    (command,) = re.findall(r"connect (envoy .*)", output)
-    node.commands[arguments] = command
-    node.run(f"(unset CONSUL_HTTP_TOKEN; proconsul connect {command} >> sidecars.log 2>&1 &)")
 
 
 def _await_calls(calls: list[tuple[Node, int, str]]) -> None:

@@ -24,7 +24,6 @@ from itertools import product
 from pathlib import Path
 from typing import cast
 
-from bench.idle import idle_gb_per_month
 from proconsul.dev import netns
 from proconsul.dev.programs import Programs
 from proconsul.mesh.proxycfg.pools import SETTLING_S
@@ -302,16 +301,9 @@ def _measure(
     software = Software.CURRENT_CONSUL if programs.current_consul else Software.PROCONSUL
     proxied = [path for path in paths if path != PLAIN]
     with running_topology(cast("Worlds", started), [SERVICE, WEB], proxied, software) as topology:
-        columns = {
+        return {
             path: asyncio.run(Trial(topology, path).run(only_http=flags.http)) for path in paths
         }
-    for path in proxied if flags.idle and not flags.http else ():
-        rows = {"An idle site with three upstreams, GB a month": ["dc1"] * (path != "gateways")}
-        if software is Software.PROCONSUL:
-            rows["The same with two relays"] = ["dc1", "dc2"]
-        for row, relays in rows.items():
-            columns[path][row] = f"{idle_gb_per_month(programs, path, relays, flags.idle):.2f}"
-    return columns
 
 
 def main() -> None:
@@ -323,9 +315,6 @@ def main() -> None:
     )
     parser.add_argument(
         "--consul", help="the binary of Consul 1.16, which has only direct gateways"
-    )
-    parser.add_argument(
-        "--idle", type=float, default=620, help="seconds to count each cell of idle traffic, or 0"
     )
     parser.add_argument("--http", action="store_true", help="measure only the rows of HTTP calls")
     flags = parser.parse_args()

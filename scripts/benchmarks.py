@@ -47,6 +47,7 @@ BENCHMARKS = {
     "large": Benchmark("bench.large_datacenter", _ONLY_CURRENT),
     "calls": Benchmark("bench.call_cost", "--current {}"),
     "links": Benchmark("bench.links", "--consul {}"),
+    "idle-sites": Benchmark("bench.idle", "--consul {}"),
     "fleet": Benchmark("bench.fleet"),
     "disks": Benchmark("bench.disk_wear", ""),
     "hold": Benchmark("bench.hold"),

@@ -69,6 +69,13 @@ class Node:
         command = "CONSUL_HTTP_TOKEN=$SERVICE_TOKEN proconsul connect envoy -sidecar-for $SERVICE"
         self.run(f"({command}) >> sidecar.log 2>&1 & sidecar=$!; disown")
 
+    def add_service(self, arguments: str) -> None:
+        """Runs `services add`, and starts the sidecar that it prints."""
+        output = self.until(f"proconsul services add -dir own {arguments}")
+        (command,) = re.findall(r"connect (envoy .*)", output)
+        self.commands[arguments] = command
+        self.run(f"(unset CONSUL_HTTP_TOKEN; proconsul connect {command} >> sidecars.log 2>&1 &)")
+
     def stop(self, *units: str, signal: str = "KILL") -> None:
         for unit in units or self.commands:
             self.run(
