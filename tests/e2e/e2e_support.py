@@ -242,8 +242,8 @@ def apply_federation_state(world: World, server: Host, op: str, datacenter: str)
 def nothing_exchanged(world: World) -> None:
     """No server tried to reach a server of another datacenter directly.
 
-    `proof.isolated` is stricter, but `federation status` also asks the gateways of other datacenters
-    directly when it looks for what fails, and their routers count and drop that.
+    Use it instead of the stricter `proof.isolated` after an outage. The diagnosis also dials the gateways of
+    a silent datacenter directly, which the routers count and drop. The primary's leader runs it by itself.
     """
     assert isinstance(world.network, NetnsNetwork)
     counters = world.network.counters()

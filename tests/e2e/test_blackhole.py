@@ -13,7 +13,7 @@ from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import DatacenterSpec, WorldSpec
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
-from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, proven
+from tests.e2e.e2e_support import HEALED_S, QUIET_MACHINE, nothing_exchanged, proven
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
@@ -28,7 +28,7 @@ def world(worlds: Worlds) -> Iterator[World]:
     with worlds(spec) as world:
         proven("one primary gateway, three secondary ones: whole", proof.whole, world)
         yield world
-        proof.isolated(world)
+        nothing_exchanged(world)
 
 
 @pytest.fixture(autouse=True)

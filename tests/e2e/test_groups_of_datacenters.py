@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.dev import application, proof
+from proconsul.dev import application
 from proconsul.dev.api import Api
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import DatacenterSpec, Software, WorldSpec
 from proconsul.dev.waiting import Missing
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
-from tests.e2e.e2e_support import measured, settles
+from tests.e2e.e2e_support import measured, nothing_exchanged, settles
 from tests.e2e.real_consul import CONFIG
 from tests.support import peers
 
@@ -161,4 +161,4 @@ def test_unchanged_programs_follow_a_service_across_datacenters(
         balancers.await_instances("a datacenter falls silent", "a", critical="be")
         network.cut(world.host("dc2-g1"), "in", on=False)
         balancers.await_instances("it returns", "abe")
-        proof.isolated(world)
+        nothing_exchanged(world)

@@ -18,7 +18,7 @@ from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e import real_consul as real
-from tests.e2e.e2e_support import HEALED_S, LEAVE_S, gateways_pass, settles
+from tests.e2e.e2e_support import HEALED_S, LEAVE_S, gateways_pass, nothing_exchanged, settles
 from tests.e2e.real_consul import OURS, THEIRS
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.ci]
@@ -343,5 +343,5 @@ def test_leaves_and_comes_back(world: World, datacenter: str) -> None:
 
 
 def test_servers_exchanged_nothing_directly(world: World) -> None:
-    proof.isolated(world)
+    nothing_exchanged(world)
     assert real.misunderstandings(world) == []

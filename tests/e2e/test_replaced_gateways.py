@@ -11,7 +11,7 @@ from proconsul.dev import proof
 from proconsul.dev.spec import DatacenterSpec, WorldSpec
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
-from tests.e2e.e2e_support import HEALED_S, envoys_agree, measured, proven
+from tests.e2e.e2e_support import HEALED_S, envoys_agree, measured, nothing_exchanged, proven
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
@@ -25,7 +25,7 @@ def world(worlds: Worlds) -> Iterator[World]:
     with worlds(spec) as world:
         proven("primary known by a DNS name: whole", proof.whole, world)
         yield world
-        proof.isolated(world)
+        nothing_exchanged(world)
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from proconsul.dev.spec import Host, HostRole, world_spec
 from proconsul.dev.waiting import Missing, until
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
-from tests.e2e.e2e_support import HEALED_S
+from tests.e2e.e2e_support import HEALED_S, nothing_exchanged
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timed]
 
@@ -37,7 +37,7 @@ def test_agent_is_killed_and_comes_back(world: World, label: str) -> None:
     time.sleep(ABSENT_S)
     world.start_agent(host)
     proof.whole(world, HEALED_S)
-    proof.isolated(world)
+    nothing_exchanged(world)
 
 
 @pytest.mark.parametrize("label", ["dc1-g1", "dc2-g1"])
@@ -47,7 +47,7 @@ def test_envoy_is_killed_and_comes_back(world: World, label: str) -> None:
     time.sleep(ABSENT_S)
     world.start_envoy(host)
     proof.whole(world, HEALED_S)
-    proof.isolated(world)
+    nothing_exchanged(world)
 
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
@@ -68,7 +68,7 @@ def test_host_comes_back_with_another_address(world: World, role: HostRole) -> N
     world.start_host(host)
     proof.whole(world, HEALED_S)
     _known_at(world, host)
-    proof.isolated(world)
+    nothing_exchanged(world)
 
 
 def _known_at(world: World, host: Host) -> None:
