@@ -174,7 +174,7 @@ class ServerGossip:
         }
 
     def unverified_servers(self) -> list[Member]:
-        """Returns the servers that gossip names, and that have never responded. Decide nothing by them."""
+        """Returns the servers that only gossip reports. It can be forged, so use them only for warnings."""
         return [hint for members in self._verified() for hint in members.unverified()]
 
     async def look_for_peers(self, raft: RaftNode) -> None:

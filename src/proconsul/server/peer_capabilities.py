@@ -40,7 +40,7 @@ class PeerCapabilities:
         return Capability.from_tag(self._tags.get(server_id, ""))
 
     def update(self, verified: Sequence[VerifiedServer], peer_ids: Iterable[str]) -> None:
-        """Takes the live servers' capabilities, and forgets those that are neither verified nor in Raft."""
+        """Records the live servers' capabilities. Forgets servers that are neither verified nor in Raft."""
         kept = {*peer_ids, *(server.meta.id for server in verified)}
         tags = {server_id: tag for server_id, tag in self._tags.items() if server_id in kept}
         for server in verified:

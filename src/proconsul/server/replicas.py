@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD, proconsul_release
+from proconsul.compat.releases import THIS_BUILD, Release, proconsul_release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
@@ -19,6 +19,7 @@ from proconsul.server.peer_capabilities import PeerCapabilities
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
 from proconsul.state.store import Store
+from proconsul.util.address import host_port
 from proconsul.util.refusal import Refusal
 from proconsul.wire.raft import RaftPeer
 
@@ -56,18 +57,19 @@ class ReplicaTracker:
         """Returns all servers that get the log, including failed ones and those without a vote."""
         peers = self._raft.configuration()[0].servers
         known = {server.id: server for server in self._servers_for(peers)}
-        replicas = [self._replica(peer, known.get(peer.id)) for peer in peers]
+        replicas = [self._replica(peer, known) for peer in peers]
         if self.joining is not None:
             replicas.append(self.joining.replica)
         return ServerSet(self._identity.datacenter, replicas)
 
-    def _replica(self, peer: RaftPeer, server: ServerMeta | None) -> ServerRelease:
+    def _replica(self, peer: RaftPeer, known: Mapping[str, ServerMeta]) -> ServerRelease:
         if peer.id == self._identity.node_id:
             return ServerRelease(self._identity.node_name, THIS_BUILD)
-        if server is not None:
+        if server := known.get(peer.id):
             return server.replica
         release = oldest_reader(self._store.tables)
-        if (remembered := self.remembered.get(peer.id)) is not None:
+        remembered = self.remembered.get(peer.id)
+        if remembered is not None and not _may_run_consul(peer, release, known.values()):
             release = proconsul_release(remembered | release.capabilities)
         return ServerRelease(f"the server {peer.id} at {peer.address}", release, is_assumed=True)
 
@@ -123,6 +125,17 @@ class ReplicaTracker:
         for name in self._router.datacenters():
             if name != self._identity.datacenter:
                 yield _ours(self._router.server_set(name))
+
+
+def _may_run_consul(peer: RaftPeer, oldest: Release, known: Iterable[ServerMeta]) -> bool:
+    """Returns True if what we remember of an absent peer must not count.
+
+    The peer may have been replaced while we were off. An older release of ours stops at a guard that it
+    does not know, but Consul would silently drop our fields. So the memory counts only if Consul is not
+    the `oldest` reader of this state, and no other server has taken the address that Raft dials.
+    """
+    is_replaced = any(host_port(server.address) == peer.address for server in known)
+    return is_replaced or not oldest.has(Capability.OWN_KINDS)
 
 
 def _ours(servers: ServerSet) -> ServerSet:

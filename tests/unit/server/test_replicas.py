@@ -31,6 +31,7 @@ LINK = {"Name": "db", "DisableAutoHostRewrite": True}
 WRITE = ConfigEntryRequest(
     "upsert", "dc1", from_map({"Kind": "terminating-gateway", "Name": "edge", "Services": [LINK]})
 )
+COMMON_TAGS = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2"}
 OLDER = {"proconsul": "0.3.0"}
 CURRENT = OLDER | {"caps": THIS_BUILD.capabilities.to_tag()}
 RELEASE_0_2 = {"proconsul": "0.2.0", "caps": "1fffffffff"}
@@ -45,8 +46,7 @@ def _newer_field(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def server(name: str, tags: dict[str, str], datacenter: str = "dc1") -> Any:
-    common = {"role": "consul", "build": "1.8.7:", "port": "8300", "vsn": "2"}
-    return parse_server(name, name, common | tags | {"id": name, "dc": datacenter})
+    return parse_server(name, name, COMMON_TAGS | tags | {"id": name, "dc": datacenter})
 
 
 class Leader:
@@ -54,14 +54,18 @@ class Leader:
 
     def __init__(self, tags: dict[str, str] | None) -> None:
         peers = SimpleNamespace(
-            servers=[SimpleNamespace(id=name, address=name) for name in ("s1", "s2")]
+            servers=[SimpleNamespace(id=name, address=f"{name}:8300") for name in ("s1", "s2")]
         )
         raft: Any = SimpleNamespace(is_leader=True, configuration=lambda: (peers, 1))
         self.fsm = Fsm()
         self.router = Router("dc1", random.Random(0))
-        known = [] if tags is None else [server("s2", tags)]
+        self.known: list[Any] = [] if tags is None else [server("s2", tags)]
         self.replicas = ReplicaTracker(
-            Identity("s1", "s1", "dc1", "dc1"), raft, self.fsm.store, self.router, lambda _: known
+            Identity("s1", "s1", "dc1", "dc1"),
+            raft,
+            self.fsm.store,
+            self.router,
+            lambda _: self.known,
         )
 
     def check(self) -> Capability | None:
@@ -75,7 +79,7 @@ class Leader:
         (OLDER, "upgrade the server s2"),
         (OLDER | {"caps": "-1"}, "upgrade the server s2"),
         ({"build": "1.22.0:", "caps": CURRENT["caps"]}, "replace the server s2"),
-        (None, "start the server s2 at s2, which gossip does not know"),
+        (None, "start the server s2 at s2:8300, which gossip does not know"),
     ],
 )
 def test_a_refusal_names_the_server(tags: dict[str, str] | None, remedy: str) -> None:
@@ -96,15 +100,41 @@ def test_a_server_that_gossip_forgot_does_not_block_a_field_in_use() -> None:
     assert leader.check()
 
 
+def remember_s2(leader: Leader, tags: dict[str, str]) -> None:
+    member = Member("s2", ("s2", 8301), {}, MemberStatus.ALIVE)
+    leader.replicas.remembered.update([VerifiedServer(member, server("s2", tags), True)], [])
+
+
+def rule_out_consul(leader: Leader) -> None:
+    entry = from_map({"Kind": "service-failover", "Name": "*", "Mode": "nearest"})
+    write = ConfigEntryRequest("upsert", "dc1", entry)
+    assert leader.fsm.apply(1, encode_command(MessageType.CONFIG_ENTRY, write)) is True
+
+
 def test_an_unknown_server_has_the_capabilities_that_it_last_confirmed() -> None:
     leader = Leader(None)
-    member = Member("s2", ("s2", 8301), {}, MemberStatus.ALIVE)
-    leader.replicas.remembered.update([VerifiedServer(member, server("s2", CURRENT), True)], [])
+    rule_out_consul(leader)
+    remember_s2(leader, CURRENT)
     assert leader.replicas.current().capabilities == THIS_BUILD.capabilities
 
-    leader.replicas.remembered.update([VerifiedServer(member, server("s2", RELEASE_0_2), True)], [])
+    remember_s2(leader, RELEASE_0_2)
     with pytest.raises(ProconsulError, match=r"may have a server .* start the server s2"):
         leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
+
+
+def test_an_unknown_server_may_have_gone_back_to_consul_if_consul_can_read_the_state() -> None:
+    leader = Leader(None)
+    remember_s2(leader, CURRENT)
+    with pytest.raises(ProconsulError, match="may have a server of Consul"):
+        leader.check()
+
+
+def test_a_server_with_a_new_id_does_not_inherit_the_capabilities_of_its_address() -> None:
+    leader = Leader(None)
+    rule_out_consul(leader)
+    remember_s2(leader, CURRENT)
+    leader.known.append(parse_server("s2", "s2", COMMON_TAGS | {"id": "new", "dc": "dc1"}))
+    assert not leader.replicas.current().has(Capability.TOKEN_NAMES)
 
 
 @pytest.mark.usefixtures("_newer_field")
