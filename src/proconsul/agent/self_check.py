@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -28,6 +27,8 @@ from proconsul.domain.federation.self_check import (
 )
 from proconsul.gossip.core.serf import QueryEvent
 from proconsul.mesh.ca.leaf import LeafManager
+from proconsul.net.tls_errors import TlsTimeoutError
+from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.runtime.scope import TaskScope, gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
@@ -36,6 +37,13 @@ PAUSE_S = 0.2
 WAITING_MAX = 32
 """These limit the work, since every member of the pool can send queries."""
 SERVERS_MAX = 3
+
+
+def _is_refusal(error: Exception) -> bool:
+    """Returns True if a server was reached, and has ended the handshake or the call in time."""
+    if isinstance(error, HopError):
+        return error.hop is DialStage.TLS and not isinstance(error.__cause__, TlsTimeoutError)
+    return not isinstance(error, TimeoutError)
 
 
 class SelfChecker:
@@ -119,19 +127,31 @@ class SelfChecker:
         )
 
     async def _connect(self) -> None:
-        """Opens a new connection, because TLS has verified the open ones only when they began."""
+        """Opens a new connection, because TLS has verified the open ones only when they began.
+
+        One server that accepts it suffices. Otherwise a server's refusal is raised in preference to
+        any other error, so that a server that is off does not hide a lockout.
+        """
         known = self._core.router.servers(self._identity.datacenter)
         others = [server for server in known if server.node != self._identity.node_name]
         if not (servers := (others or known)[:SERVERS_MAX]):
             raise NoServersError
         clock = asyncio.get_running_loop().time
-        for server in servers[:-1]:
-            with suppress(ProconsulError, TimeoutError):
-                await self._core.pool.probe(
-                    server.destination, clock() + SELF_CHECK_S / SERVERS_MAX
-                )
+        refusal: Exception | None = None
+        for server in servers:
+            is_decisive = server is servers[-1] and refusal is None
+            timeout_s = SELF_CHECK_S if is_decisive else SELF_CHECK_S / SERVERS_MAX
+            try:
+                await self._core.pool.probe(server.destination, clock() + timeout_s)
+            except (ProconsulError, TimeoutError) as error:
+                if is_decisive:
+                    raise
+                if _is_refusal(error):
+                    refusal = error
+            else:
                 return
-        await self._core.pool.probe(servers[-1].destination, clock() + SELF_CHECK_S)
+        assert refusal is not None
+        raise refusal
 
     def _uses(self) -> Iterator[tuple[str, str, Callable[[Authorizer], bool]]]:
         """Yields the kind and the secret of each token, with a permission that it needs."""

@@ -11,9 +11,16 @@ import pytest
 
 from proconsul.domain.federation.remedies import GONE
 from proconsul.domain.federation.states import InspectRequest
+from proconsul.net.buffer import StreamError
 from proconsul.net.tls_errors import TlsClientCertificateError
 from proconsul.rpc import methods
-from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
+from proconsul.rpc.dialer import Destination, DialStage, HopError
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    only_primary,
+    starts_from,
+    three_servers_and_client,
+)
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
@@ -97,6 +104,45 @@ def test_a_machine_that_misses_every_deadline_is_not_checked(federation: Federat
     assert "enrol" not in [step["Action"] for step in found["Steps"]]
     assert not report["Healthy"]
     federation.until(s1.status)
+
+
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_late_check_does_not_hide_a_dead_gateway(federation: Federation) -> None:
+    (s1,) = federation.of("dc1")
+    federation.until(s1.status)
+    s1.stop("gateway")
+    finding(s1, "machine-gateway")
+    with mock.patch.object(s1.agent.core.pool, "probe", side_effect=TimeoutError):
+        federation.sleep(5)
+        finding(s1, "machine-gateway")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (HopError(DialStage.TLS, "dc1", "our certificate was refused"), "machine-locked-out"),
+        (StreamError("the connection was closed"), "machine-locked-out"),
+        (HopError(DialStage.DIAL, "dc1", "no response"), "not-checked"),
+        (TimeoutError(), "not-checked"),
+    ],
+)
+@starts_from(three_servers_and_client)
+def test_a_silent_server_does_not_hide_that_the_others_refuse_a_machine(
+    federation: Federation, error: Exception, cause: str
+) -> None:
+    s1, _, _, c1 = federation.machines.values()
+    silent = c1.agent.core.router.servers("dc1")[-1].destination
+
+    async def probe(to: Destination, deadline: float) -> None:
+        if to != silent:
+            raise error
+        async with asyncio.timeout_at(deadline):
+            await asyncio.Event().wait()
+
+    with mock.patch.object(c1.agent.core.pool, "probe", probe):
+        assert "c1 is alive in gossip" in finding(s1, cause)["Reason"]
 
 
 @pytest.mark.ci

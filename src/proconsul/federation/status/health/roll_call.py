@@ -76,7 +76,10 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
             rows = [_silent(machine, node in alive, lan.local().address[0])]
         else:
             rows = []
-        found += rows[:1] or _of_gateway(machine, gateways)
+        rows += _of_gateway(machine, gateways)
+        if check and check.rpc_error == TOO_SLOW:  # It comes last, so that it hides no known fault.
+            rows.append(_late(machine))
+        found += rows[:1]
         if check and check.config_fault:
             found.append(_runs_with_copy(machine, check.config_fault))
         await checkpoint()
@@ -175,9 +178,10 @@ def _evaluate(
     enrol = provided(NO_HELP, remedies.enrol_again(datacenter, node, machine.roles))
     if skew := faults.clock_skew((datacenter, leader), (datacenter, node), check.unix_s - now_s):
         yield skew
-    is_late = check.rpc_error == TOO_SLOW
-    refusal = "" if is_late else check.rpc_error
-    if error := f"its certificate {check.certificate}" if check.certificate else refusal:
+    error = "" if check.rpc_error == TOO_SLOW else check.rpc_error
+    if check.certificate:
+        error = f"its certificate {check.certificate}"
+    if error:
         yield health.MACHINE_LOCKED_OUT.found(
             f"the machine {node} is alive in gossip, but cannot call its servers: {error!r}",
             remedy=wait("certificates are renewed automatically") + enrol,
@@ -205,18 +209,22 @@ def _evaluate(
             f"proxies on {node} use {check.bad_leaves} certificates that are expired or not yet valid",
             node=node,
         )
-    if is_late:  # It comes last, so that it hides no known fault.
-        yield health.UNCHECKED.found(
-            f"the machine {node} is alive in gossip, but did not finish its test calls to its servers"
-            f" within {SELF_CHECK_S} s, so it is unknown whether its certificate and tokens work",
-            datacenter=datacenter,
+
+
+def _late(machine: ListedMachine) -> Finding:
+    """A timeout proves no lockout, because the machine or its servers may only be overloaded."""
+    node = machine.node
+    return health.UNCHECKED.found(
+        f"the machine {node} is alive in gossip, but did not finish its test calls to its servers"
+        f" within {SELF_CHECK_S} s, so it is unknown whether its certificate and tokens work",
+        datacenter=machine.datacenter,
+        node=node,
+        remedy=remedies.investigate(
+            "check whether {node} or its servers are overloaded, and whether a firewall drops its"
+            " packets to their RPC port",
             node=node,
-            remedy=remedies.investigate(
-                "check whether {node} or its servers are overloaded, and whether a firewall drops its"
-                " packets to their RPC port",
-                node=node,
-            ),
-        )
+        ),
+    )
 
 
 def _of_gateway(machine: ListedMachine, gateways: Sequence[CheckServiceNode]) -> Iterator[Finding]:
