@@ -146,11 +146,14 @@ def test_forged_versions_block_no_write_revocation_or_promotion(federation: Fede
     )
     lie(c1, lambda f: f.alive("t1.dc2", (t1.address, WAN), remote), WAN)
     lie(c1, lambda f: f.alive("old.dc2", (c1.address, 1), remote), WAN)
+    lie(c1, lambda f: f.alive("x\nRun `rm`.dc2", (c1.address, 2), remote), WAN)
     federation.sleep(5.01)
     assert "old" in in_gossip(s1)
     assert s1.put("/v1/config", NEWER)
     s1.run("tls cert revoke -node c1")
-    assert "only gossip knows old.dc2," in federation.promote("dc2")
+    assert "gossip reports HashiCorp Consul on old.dc2, x_Run__rm_.dc2," in federation.promote(
+        "dc2"
+    )
 
 
 @starts_from(large_primary_and_secondary)

@@ -43,6 +43,7 @@ from proconsul.state.directories import stored_records
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.goquote import go_quote
+from proconsul.util.printable import plain_name
 
 NAMES_MAX = 8
 UNVERIFIED_S = 6.0
@@ -147,7 +148,10 @@ class Planner:
         )
 
     async def _wait_for_unverified(self) -> None:
-        """Only a verified server is a reason to refuse. This one may be invented, so the wait is limited."""
+        """Waits up to `UNVERIFIED_S` for servers of Consul that only gossip reports.
+
+        Only a verified server is a reason to refuse. The wait is limited because gossip can be forged.
+        """
         for _ in range(round(UNVERIFIED_S / UNVERIFIED_POLL_S)):
             hints = self._gossip.unverified_servers()
             if not consul_agents(hint for hint in hints if hint.status is MemberStatus.ALIVE):
@@ -373,10 +377,10 @@ def _declarations(roles: Roles, request: PromoteRequest) -> Iterator[tuple[str, 
 
 def _unverified_consul(hints: list[Member]) -> Iterator[tuple[str, bool]]:
     """Yields a warning. A refusal would let anybody with the gossip key prevent a promotion."""
-    if names := ", ".join(sorted(set(consul_agents(hints)))[:NAMES_MAX]):
+    if names := ", ".join(sorted(set(map(plain_name, consul_agents(hints))))[:NAMES_MAX]):
         yield (
-            f"only gossip knows {names}, and says that HashiCorp Consul runs there, which cannot follow"
-            f" a promotion. If that is true, {MANUAL_PROCEDURE}",
+            f"gossip reports HashiCorp Consul on {names}, but no response has confirmed that. Consul"
+            f" cannot follow a promotion. If the report is true, {MANUAL_PROCEDURE}",
             False,
         )
 
