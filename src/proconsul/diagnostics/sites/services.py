@@ -86,6 +86,7 @@ def _names(proxy: catalog.CheckServiceNode, route: CallRoute) -> bool:
     config = proxy.service.proxy
     return config.mode != catalog.TRANSPARENT or any(
         upstream.destination_name == route.wanted.name
+        and (upstream.destination_peer or "") == route.wanted.peer
         and (upstream.datacenter or route.origin) == route.wanted.datacenter
         for upstream in config.upstreams or ()
     )

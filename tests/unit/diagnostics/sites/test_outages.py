@@ -109,6 +109,15 @@ def test_an_intention_does_not_make_a_transparent_proxy_miss_a_service_that_runs
     assert outages(federation) == expected
 
 
+def test_an_upstream_at_a_peer_does_not_name_the_local_service_of_that_name() -> None:
+    federation = Federation()
+    federation.intend("office", "till", "allow")
+    at_peer = catalog.Upstream(destination_name="till", destination_peer="bank")
+    proxy = catalog.ConnectProxyConfig("office", upstreams=[at_peer], mode=catalog.TRANSPARENT)
+    federation.register("dc1", "office-proxy", "n1", kind=catalog.CONNECT_PROXY, proxy=proxy)
+    assert ("service-missing", "dc1", "till") not in outages(federation)
+
+
 def test_no_service_is_missing_in_a_silent_site() -> None:
     assert outages(Federation(), "dc1") == set()
 
