@@ -71,6 +71,7 @@ nav:
       - Operate:
           - Everyday operation: how-to/operating.md
           - Look after a machine: how-to/changing-machines.md
+          - Installation options: how-to/install-options.md
           - Set it up by hand: how-to/manual-setup.md
           - Upgrade and downgrade: how-to/upgrading.md
           - Schedule and restore snapshots: how-to/snapshots.md

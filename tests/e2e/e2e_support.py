@@ -243,7 +243,7 @@ def nothing_exchanged(world: World) -> None:
     """No server tried to reach a server of another datacenter directly.
 
     Use it instead of the stricter `proof.isolated` after an outage. The diagnosis also dials the gateways of
-    a silent datacenter directly, which the routers count and drop. The primary's leader runs it by itself.
+    a silent datacenter directly, which the routers count and drop. The primary's leader starts it unasked.
     """
     assert isinstance(world.network, NetnsNetwork)
     counters = world.network.counters()

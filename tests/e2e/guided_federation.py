@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product
@@ -50,6 +51,7 @@ class Guide:
         self.machines = dict(zip(NAMES, machines, strict=True))
         self.steps = steps_of("tutorials/install.md") | steps_of("how-to/federation.md")
         self.invitations: list[str] = []
+        self.management_token = ""
         self.printed = ""
         """The output of all runs of `setup`."""
 
@@ -71,7 +73,10 @@ class Guide:
 
     def set_up(self) -> None:
         """Nothing waits between the commands, so each must leave its machine ready for the next one."""
-        self.printed += self.machines["s1"].types(self.steps["first"], SLOW_S)
+        s1 = self.machines["s1"]
+        self.printed += s1.types(self.steps["first"], SLOW_S)
+        s1.types(f"bash -ec {shlex.quote(self.steps['first_status'])}", SLOW_S)
+        self.management_token = s1.types(self.steps["management_token"])
         for invite, joins in {
             "invite_servers": {"s2": "join", "s3": "join"},
             "invite_client": {"web1": "join"},
@@ -85,9 +90,8 @@ class Guide:
                 self.join(name, step, invitation)
 
     def look(self) -> None:
-        token = self.machines["s1"].types("cat /etc/proconsul/tokens/management")
         for name in ("s1", "t1", "u1"):
-            self.machines[name].types(f"export CONSUL_HTTP_TOKEN={token}")
+            self.machines[name].types(f"export CONSUL_HTTP_TOKEN={self.management_token}")
             status = f"{self.steps['status']}echo status $?"
             until_seen(
                 self.machines[name], status, r"( alive [^\n]*\n[^\n]*){7}.*\bgw2\b.*status 0$"

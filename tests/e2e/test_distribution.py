@@ -80,7 +80,7 @@ def test_the_wheel_is_installed_with_locked_versions(tmp_path: Path, packages: P
         machine.types("for deb in /mnt/machines/cache/*.deb; do dpkg-deb -x $deb /; done")
         machine.types("export PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt/machines/cache")
         assert f"proconsul v{OLD}," in machine.types(
-            steps_of("tutorials/install.md")["wheel"], SLOW_S
+            steps_of("how-to/install-options.md")["wheel"], SLOW_S
         )
         machine.types("/opt/proconsul-*/bin/pip check")
         machine.types("proconsul setup -node s1 -role server,gateway", SLOW_S)

@@ -5,7 +5,6 @@ The machines share this host's files, but have their own accounts and home direc
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 import time
@@ -79,12 +78,12 @@ class Team(ExitStack):
         for node in self.hub, self.desk, self.shop:
             node.run(f"PATH=$PATH:{Path(peers.envoy()).parent}")
         self.desk.run(f"PATH={peers.postgresql()}:$PATH")
+        self._start_provider()
         assert not self.hub.set_up()
         self.hub.run("export CONSUL_HTTP_TOKEN=$(cat own/config/tokens/management)")
-        self._start_provider()
         self.hub.wait_until_ready()
         _join(self.hub, self.desk, "-role client")
-        self.shop.join(self.hub, "-branch -outbound-only -service ssh -service db")
+        self.shop.join(self.hub, "-branch -outbound-only -service ssh")
         self._start_applications()
 
     def _start_provider(self) -> None:
@@ -93,13 +92,15 @@ class Team(ExitStack):
         self.vault.files = TestAuthority(self.vault.home).issue("provider", (NAME, "127.0.0.1"))
         self.enter_context(self.vault.running(netns.command(namespace, [])))
         config = configure_vault(self.vault, [CALLBACK])
-        (self.hub.shell.directory / "staff.json").write_text(json.dumps(config))
+        self.hub.run(
+            f"export SSL_CERT_FILE={self.vault.files.ca} ISSUER={config['OIDCDiscoveryURL']}"
+            f" CLIENT_ID={config['OIDCClientID']} CLIENT_SECRET={config['OIDCClientSecret']}"
+        )
 
     def _start_applications(self) -> None:
         shop = self.shop
         shop.run(f"unset CONSUL_HTTP_TOKEN; POSTGRESQL={peers.postgresql()}{_POSTGRESQL}")
         _add(shop, "ssh -port 22 -protocol tcp")
-        _add(shop, "db -port 5432 -protocol tcp")
         self.desk.run(_ACCOUNTS)
         shop.run(f"PACKAGES={peers.debian_packages()}/shop{_ACCOUNTS}{_SSHD}")
         for user in "ada", "bob":
@@ -157,6 +158,7 @@ def team(tmp_path: Path) -> Iterator[Team]:
 
 
 def test_a_colleague_signs_in_works_and_is_removed(team: Team) -> None:
+    _add_the_database(team)
     _admit(team)
     _work(team)
     _change_the_policy(team)
@@ -166,7 +168,13 @@ def test_a_colleague_signs_in_works_and_is_removed(team: Team) -> None:
     assert not team.untyped
 
 
+def _add_the_database(team: Team) -> None:
+    team.hub.run(team.step("grant"))
+    _add(team.shop, team.step("database").strip().removeprefix("proconsul services add "))
+
+
 def _admit(team: Team) -> None:
+    team.hub.run(f"bash -ec {shlex.quote(team.step('staff'))}")
     team.hub.run(f"bash -ec {shlex.quote(team.step('provider'))}")
     secrets = re.findall(r"(?m)^[-0-9a-f]{36}$", team.hub.run(team.step("add")))
     team.tokens = dict(zip(("grace", "bob"), secrets, strict=True))

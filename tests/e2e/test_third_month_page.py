@@ -55,6 +55,7 @@ def test_a_federation_grows_is_looked_after_and_shrinks(tmp_path: Path, packages
         _upgrade(typist, machines)
         _find_the_mistake_of_a_person(typist, m1, m3)
         _uninstall(typist, m1, m2, m4)
+        _add_a_third_server_again(typist, m1, m4)
     assert not typist.untyped
 
 
@@ -98,6 +99,7 @@ def _find_the_mistake_of_a_person(typist: PageTypist, m1: Machine, desk: Machine
     typist.types(m1, "repair")
     _until_web_calls_api(m1)
     typist.until(m1, "check", "Everything works")
+    typist.types(m1, "log")
 
 
 def _uninstall(typist: PageTypist, m1: Machine, m2: Machine, m4: Machine) -> None:
@@ -111,4 +113,13 @@ def _uninstall(typist: PageTypist, m1: Machine, m2: Machine, m4: Machine) -> Non
         assert not machine.types("systemctl list-units --state=active --no-legend 'proconsul*'")
     until_seen(m1, "proconsul catalog datacenters", "^dc1$")
     assert "m4" not in m1.types("proconsul operator raft list-peers")
+    until_seen(m1, "sleep 2; proconsul federation status && echo fine", "fine$", HEAL_S)
+
+
+def _add_a_third_server_again(typist: PageTypist, m1: Machine, m4: Machine) -> None:
+    """The erased machine returns under the name that was revoked."""
+    m4.types(steps_of("tutorials/install.md")["install"].replace("/dist/", "/new/"), SLOW_S)
+    (line,) = re.findall(r"proconsul1_\S+", typist.types(m1, "invite_third"))
+    typist.types(m4, "third_again", line)
+    until_seen(m1, "proconsul operator raft list-peers", r"( true .*){3}", HEAL_S)
     until_seen(m1, "sleep 2; proconsul federation status && echo fine", "fine$", HEAL_S)
