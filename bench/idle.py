@@ -89,9 +89,11 @@ def measure_ours(relay_count: int, idle_s: float) -> Rates:
             _join(hub, site, flags[name])
             _call_upstreams(site)
         suffix = {0: "", 1: ", with one relay", 2: ", with two relays"}[relay_count]
-        rates = _rates(
-            {name + suffix: partial(_bytes, site) for name, site in sites.items()}, idle_s
-        )
+        counters = {
+            name + suffix: partial(netns.interface_bytes, site.shell.namespace, "lan")
+            for name, site in sites.items()
+        }
+        rates = _rates(counters, idle_s)
         hub.until("proconsul federation status")
         return rates
 
@@ -129,12 +131,6 @@ def _call_upstreams(site: Node) -> None:
     site.add_service(f"{_caller(site)} {' '.join(upstreams)}")
     for name, port in UPSTREAM_PORTS.items():
         wait(partial(_call, site.shell.namespace, port), f"{name} responds")
-
-
-def _bytes(site: Node) -> int:
-    script = "cat /sys/class/net/lan/statistics/rx_bytes /sys/class/net/lan/statistics/tx_bytes"
-    counters = netns.run(netns.command(site.shell.namespace, ["sh", "-c", script]))
-    return sum(map(int, counters.split()))
 
 
 def measure_consul(binary: str, idle_s: float) -> Rates:

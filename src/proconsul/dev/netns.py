@@ -113,6 +113,12 @@ def command(name: str, argv: Sequence[str]) -> list[str]:
     return ["ip", "netns", "exec", name, *argv]
 
 
+def interface_bytes(name: str, interface: str) -> int:
+    """Returns the bytes that an interface of the namespace has sent and received, with all headers."""
+    counters = [f"/sys/class/net/{interface}/statistics/{way}_bytes" for way in ("rx", "tx")]
+    return sum(map(int, run(command(name, ["cat", *counters])).split()))
+
+
 def resolver(name: str, address: str) -> None:
     """Sets the DNS server for the programs in the namespace."""
     directory = _ETC / name

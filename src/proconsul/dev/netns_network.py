@@ -201,9 +201,7 @@ class NetnsNetwork:
 
     def wan_bytes(self, host: Host) -> int:
         """Returns the bytes, in both directions, on the WAN side of the router of the host's datacenter."""
-        router = self._routers[host.datacenter.name]
-        script = "cat /sys/class/net/wan/statistics/rx_bytes /sys/class/net/wan/statistics/tx_bytes"
-        return sum(map(int, netns.run(netns.command(router, ["sh", "-c", script])).split()))
+        return netns.interface_bytes(self._routers[host.datacenter.name], "wan")
 
     def blackhole(self, host: Host, direction: str, *, on: bool) -> None:
         """Makes the router drop the host's packets silently. `direction` is `in` or `out`."""
