@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,7 +14,7 @@ from proconsul.cluster.server_members import server_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan, ServerFacts
 from proconsul.domain.federation.roles import Promotion, Roles
-from proconsul.federation.primary.promotion.plan import Planner
+from proconsul.federation.primary.promotion.plan import UNVERIFIED_S, Planner
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.dialer import Destination
 from proconsul.server.replication.replicator import ReplicationStatus
@@ -25,6 +26,8 @@ HEALTHY = ServerFacts("dc1")
 LAN = ("10.0.0.1", 8300)
 WAN = ("198.51.100.1", 8300)
 TAGS = {"role": "consul", "build": "1.16.4", "port": "8300", "vsn": "2", "proconsul": "0.1.0"}
+CONSUL_TAGS = {name: value for name, value in TAGS.items() if name != "proconsul"}
+NEW_CONSUL = Member("c.dc3", WAN, {**CONSUL_TAGS, "dc": "dc3"}, MemberStatus.ALIVE)
 
 
 class Servers:
@@ -33,6 +36,9 @@ class Servers:
     def __init__(self, here: str = "dc1", primary: str = "dc1") -> None:
         self.facts: dict[str, Any] = {f"{node}.dc{n}": HEALTHY for node in "ab" for n in (1, 2, 3)}
         self.statuses = dict.fromkeys(self.facts, MemberStatus.ALIVE)
+        self.hints: list[Member] = []
+        """The servers that only gossip reports."""
+        self.confirmed_hints: list[Member] = []
         self.replicators: dict[str, Any] = {}
         self.context = context = ServerInMemory()
         context.datacenter = here
@@ -41,9 +47,8 @@ class Servers:
             identity=Identity("a", "i", here, primary),
             connect=replace(context.config.connect, enabled=False),
         )
-        self.planner = Planner(
-            context, SimpleNamespace(servers=self.verified), self, self, self.replicators
-        )
+        gossip = SimpleNamespace(servers=self.verified, unverified_servers=lambda: self.hints)
+        self.planner = Planner(context, gossip, self, self, self.replicators)
 
     async def plan(self, target: str = "dc2", *, force: bool = False) -> PromotionPlan:
         return await self.planner.plan(PromoteRequest(target=target, force=force, token="local"))
@@ -59,6 +64,7 @@ class Servers:
             for name, status in self.statuses.items()
             if status is not MemberStatus.LEFT
         ]
+        members += self.confirmed_hints
         return {row.name: VerifiedServer(row, server_of(row), True) for row in members}
 
     def is_local_token(self, token: str) -> bool:
@@ -124,6 +130,31 @@ async def test_absent_servers_are_named_and_an_absent_target_refuses() -> None:
         "dc3 does not respond. It will follow dc2 when it is back",
     )
     assert "no server of 'dc3' responds" in (await servers.plan("dc3")).refusals[0]
+
+
+@pytest.mark.virtual_time
+async def test_a_server_of_consul_that_responds_during_the_wait_refuses_the_promotion() -> None:
+    servers = Servers()
+    servers.hints = [NEW_CONSUL]
+    servers.facts["c.dc3"] = RemoteError("rpc: can't find service")
+
+    def confirm() -> None:
+        servers.confirmed_hints.append(servers.hints.pop())
+
+    asyncio.get_running_loop().call_later(UNVERIFIED_S - 1, confirm)
+    (refusal,) = (await servers.plan()).refusals
+    assert "c.dc3" in refusal
+    assert "HashiCorp Consul" in refusal
+
+
+@pytest.mark.virtual_time
+async def test_a_server_of_consul_that_only_gossip_reports_is_a_warning() -> None:
+    servers = Servers()
+    servers.hints = [NEW_CONSUL]
+    plan = await servers.plan()
+    assert plan.refusals == ()
+    (warning,) = plan.warnings
+    assert warning.startswith("gossip reports HashiCorp Consul on c.dc3")
 
 
 async def test_forcing_the_primary_begins_an_epoch_only_if_it_has_none() -> None:
