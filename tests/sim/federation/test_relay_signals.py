@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from proconsul.federation.transport import routes
 from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.mesh.envoy.resources import CLUSTER
 from tests.sim.federation.layouts import starts_from
@@ -124,6 +125,24 @@ def test_a_server_replaces_its_unused_connection_to_another_spoke(
         federation.cut_link(*link, both=False)
         federation.sleep(ACCIDENT_S)
         assert federation["c1"].put("/v1/kv/probe?dc=dc4")
+
+
+@starts_from(two_spokes)
+def test_a_server_renews_a_connection_from_an_outage_although_no_probe_has_seen_a_detour(
+    federation: Federation,
+) -> None:
+    """The detour may have ended just before the probe, and the connection would stay on it for ever."""
+    federation.sleep(150)  # The suspicions of the joins end.
+    assert federation.is_connected()
+    federation.sleep(5)
+    pool = federation["c1"].agent.core.pool
+    with (
+        mock.patch.object(routes, "next_hop", return_value="dc1"),
+        mock.patch.object(pool, "retire", wraps=pool.retire) as retire,
+    ):
+        federation.cut_link("dc1", "dc4", both=False)
+        federation.sleep(ACCIDENT_S + 10)
+    assert retire.call_args_list.count(mock.call("dc4")) == 1
 
 
 @starts_from(two_spokes)

@@ -189,8 +189,12 @@ class Federation:
         return not (self.locator.in_normal_state and is_alive)
 
     def reconnected(self, to: Destination) -> None:
-        """Greets a server after its connection was lost and restored, since it may have restarted."""
+        """Handles a connection that was lost and restored.
+
+        Its route may be a detour, so it is checked. The server may have restarted, so it is greeted.
+        """
         if to.datacenter != self._context.datacenter:
+            self.locator.redialled.add(to.datacenter)
             self._greet(f"{to.node}.{to.datacenter}")
 
     def _greet(self, node: str) -> None:

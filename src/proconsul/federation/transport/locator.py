@@ -101,6 +101,8 @@ class GatewayLocator:
         """The datacenters that were dialled past our own gateways, until `RouteMonitor` has undone that."""
         self.dialled: set[str] = set()
         """The datacenters that got a new connection, until `RouteMonitor` has looked at its route."""
+        self.redialled: set[str] = set()
+        """The same for the datacenters whose new connection has replaced a broken one."""
         self.detoured: set[str] = set()
         """The datacenters for which `RouteMonitor` has last found a detour, or only a bypass."""
         self._replication_failures = 0

@@ -118,6 +118,9 @@ class RouteMonitor:
         context = self._context
         here = self._context.datacenter
         names = {state.datacenter for state in context.store.federation.all().value} - {here}
+        redialled = self._locator.redialled & names
+        self._locator.redialled.clear()
+        self._locator.dialled |= redialled
         due = self._take_due(names, topology)
         routes = [
             (name, gateway.address)
@@ -160,9 +163,12 @@ class RouteMonitor:
         dropped = {
             name for name, at in before.keys() - self._hops.keys() if before[name, at] != name
         }
-        # Envoy's checks lag, so a short detour can begin after a repair, and end before the next probe.
+        # A detour can end before a probe has seen it, and Envoy's checks lag, so one can even begin after
+        # the repair. So no connection from the time of an outage is trusted to have the probed route.
         repaired = {
-            name for (name, at), hop in found.items() if hop and before.get((name, at)) == ""
+            name
+            for (name, at), hop in found.items()
+            if hop and (name in redialled or before.get((name, at)) == "")
         }
         self._settling = dropped | repaired
         self._detours = {name: self._detours[name] for name in names & self._detours.keys()}
