@@ -23,11 +23,14 @@ TIMELINE = ["devtools.timeline", "disabled-by-default-devtools.timeline"]
 
 
 def longest_task_ms(trace: bytes) -> float:
-    """Returns the longest time for which the page's thread could not react, including layout and painting."""
+    """Returns the CPU time of the longest task of the page's thread, including layout and painting.
+
+    The elapsed time would also count the agents and proxies, which share the browser's cores only here.
+    """
     events = json.loads(trace)["traceEvents"]
     thread = next(event["tid"] for event in events if event["name"] == "FireAnimationFrame")
     tasks = [event for event in events if (event["tid"], event["name"]) == (thread, "RunTask")]
-    return max(task.get("dur", 0) for task in tasks) / 1000
+    return max(task.get("tdur", 0) for task in tasks) / 1000
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +76,7 @@ def test_10000_services_scroll_filter_and_change_without_a_pause(
     pause_ms = longest_task_ms(page.context.browser.stop_tracing())
     console.shows(f"{total + 1:,} services")
     print(f"longest pause: {pause_ms:.0f} ms")
-    assert pause_ms < 50
+    assert 0 < pause_ms < 50
 
 
 def test_a_killed_gateway_is_red_within_seconds(console: Console, world: World) -> None:
