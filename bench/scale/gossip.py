@@ -19,7 +19,11 @@ from typing import Any
 from bench.scale.stand_in import StandIn, encoded_table
 from proconsul.gossip.core.memberlist import JoinDone, MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
-from proconsul.gossip.core.memberlist.machine import push_pull_scale
+from proconsul.gossip.core.memberlist.machine import (
+    CALM_AFTER_S,
+    CALM_PUSH_PULL_TICKS,
+    push_pull_scale,
+)
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.util.address import Address
 from tests.support.simnet import SimNet
@@ -70,8 +74,9 @@ def pools(sizes: Sequence[int]) -> list[dict[str, float]]:
 def wans(sizes: Sequence[int]) -> list[dict[str, float]]:
     """Returns the figures of a WAN pool for each number of datacenters. All its members are real.
 
-    All servers join the first one within a second, and a packet takes 20 to 80 ms. Then they are idle
-    for a push/pull interval. At last, one server changes its tags and is killed.
+    All servers join the first one within a second, and a packet takes 20 to 80 ms. Once the pool has
+    slowed down, it is idle for one of its longer push/pull intervals. At last, one server changes its
+    tags and is killed.
     """
     with _undisturbed():
         return [_wan(size * SERVERS_PER_DATACENTER) for size in sizes]
@@ -144,9 +149,9 @@ def _wan(size: int) -> dict[str, float]:
     everywhere("the join", lambda serf: len(serf.roster) == size)
     joined_s = net.now
     _settle(net, size, first)
-    cpu_s, sent_bytes = _idle_rates(
-        net, servers, first.push_pull_interval_s * push_pull_scale(size)
-    )
+    net.run(CALM_AFTER_S)
+    idle_s = CALM_PUSH_PULL_TICKS * first.push_pull_interval_s * push_pull_scale(size)
+    cpu_s, sent_bytes = _idle_rates(net, servers, idle_s)
     servers[0].set_tags({**configs[0].tags, "new": "1"}, net.now)
     net.pump(hosts[0])
     changed_s = everywhere("the new tag", lambda serf: "new" in serf.roster.get(first.name).tags)
