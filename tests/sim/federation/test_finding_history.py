@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
 import pytest
 
+from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
 from proconsul.rpc import methods
 from proconsul.util.clock import parse_rfc3339, rfc3339
@@ -110,6 +112,30 @@ def test_a_branch_that_was_cut_off_adds_its_own_account(federation: Federation) 
     assert till["Reason"].startswith("the branch dc2 reports")
     assert entries(s1, "dc2", "no-contact")
     assert sum(map(seconds, history(s1, "dc2", "since=150s")["Unknown"])) <= 10
+
+
+@pytest.mark.ci
+@starts_from(two_datacenters)
+def test_an_account_reaches_the_end_of_the_gap_whenever_the_link_returns(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    look = HistoryKeeper._look
+
+    async def slow_look(keeper: HistoryKeeper) -> Any:
+        """Makes the looks drift against each other, and against the requests for accounts."""
+        await asyncio.sleep(0.7 if keeper._context.config.identity.is_primary else 0.2)
+        return await look(keeper)
+
+    monkeypatch.setattr(HistoryKeeper, "_look", slow_look)
+    federation.sleep(40)
+    began_s = now_s(s1)
+    for outage_s in range(45, 55):
+        federation.cut_link("dc1", "dc2")
+        federation.sleep(outage_s)
+        federation.heal()
+        federation.sleep(60)
+    assert unknown_s(s1, "dc2", began_s, now_s(s1) - began_s - 30) == 0
 
 
 @pytest.mark.ci

@@ -35,6 +35,8 @@ LOOK_S = 5.0
 COPY_S = 30.0
 BATCH_S = 2.0
 """Changes are collected for this long, and then saved and announced together."""
+ACCOUNT_DELAY_S = LOOK_S + 1
+"""A site's account ends with its last look, so the hub waits for the site's first look after the gap."""
 ACCOUNT_ATTEMPTS_MAX = 5
 CONTACTS_MAX = 16
 """How many silent neighbours a site records."""
@@ -171,8 +173,9 @@ class HistoryKeeper:
     async def _fetch_accounts(self) -> None:
         """Asks one site at a time, since all of them have a gap after a restart of the hub."""
         while True:
-            await asyncio.sleep(LOOK_S)
-            for (name, gap), attempts in list(self._gaps.items()):
+            gaps = list(self._gaps.items())
+            await asyncio.sleep(ACCOUNT_DELAY_S)
+            for (name, gap), attempts in gaps:
                 is_done = await self.copies.fetch_account(name, gap)
                 self._gaps[name, gap] = attempts + 1
                 if is_done or attempts + 1 >= ACCOUNT_ATTEMPTS_MAX:
