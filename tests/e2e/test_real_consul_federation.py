@@ -317,11 +317,24 @@ def test_secondary_reaches_the_primary_without_its_own_gateway(world: World) -> 
     proof.whole(world, HEALED_S)
 
 
+def _gossip_passes(world: World, server: Host) -> None:
+    """Waits until the servers answer a query of WAN gossip, which needs packets in both directions.
+
+    After a restart of the other side, Consul loses its next packets in the old pooled connections.
+    """
+
+    def query() -> None:
+        real.command(world, server, THEIRS, "keyring", "-list")
+
+    until(query, f"the gossip of {server.name} passes", HEALED_S)
+
+
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 def test_leaves_and_comes_back(world: World, datacenter: str) -> None:
     leaver = world.servers(datacenter)[0]
     other = next(s for s in world.servers() if s is not leaver)
     gateways_pass(world)  # a leave is announced only once
+    _gossip_passes(world, leaver)
     real.command(world, leaver, THEIRS, "leave")
     assert world.agent(leaver).wait(LEAVE_S)
 
