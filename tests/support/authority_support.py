@@ -29,9 +29,9 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import ExpiryClock
 from proconsul.server.replication.replicator import ReplicationSource
 from proconsul.server.replication.source import Primary
+from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.settings.services import Connect
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

@@ -26,19 +26,19 @@ from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.catalog.endpoints import catalog
-from proconsul.server.change_queue import ChangeQueue
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
-from proconsul.server.groups import GroupNames
-from proconsul.server.in_flight import WritesInFlight
+from proconsul.server.health.stall import StallMonitor
 from proconsul.server.kv.endpoints import key_value_store
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.source import Primary
 from proconsul.server.sessions.endpoints import sessions
-from proconsul.server.stall import StallMonitor
-from proconsul.server.writers import Writers
+from proconsul.server.sites.groups import GroupNames
+from proconsul.server.writes.change_queue import ChangeQueue
+from proconsul.server.writes.in_flight import WritesInFlight
+from proconsul.server.writes.writers import Writers
 from proconsul.settings.limits import BlockingLimits
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

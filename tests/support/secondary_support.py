@@ -15,9 +15,9 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.context import ServerContext
-from proconsul.server.groups import GroupNames
 from proconsul.server.replication.replicator import ReplicationStatus, RoundProgress
 from proconsul.server.replication.source import Primary
+from proconsul.server.sites.groups import GroupNames
 from proconsul.settings.services import Connect
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm

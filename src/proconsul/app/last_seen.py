@@ -17,7 +17,7 @@ from pathlib import Path
 from proconsul.cluster import membership_file
 from proconsul.runtime import atomic_file
 from proconsul.runtime.wall_clock import until_clock_jumps
-from proconsul.server.takeover import pending_digest, raft_directory
+from proconsul.server.lifecycle.takeover import pending_digest, raft_directory
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
 

@@ -24,19 +24,20 @@ from proconsul.domain.federation.generations import latest_lineage
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.table import Method, RequestT, ResponseT
-from proconsul.server import departure, lost_state
-from proconsul.server.bootstrap import bootstrap_alone
-from proconsul.server.config import ServerConfig
-from proconsul.server.downgrade import (
+from proconsul.server import lost_state
+from proconsul.server.capabilities.downgrade import (
     drain_before_stop,
     snapshot_at_first_use,
     snapshot_before_stop,
 )
+from proconsul.server.config import ServerConfig
+from proconsul.server.leadership.usage_metrics import measure_usage
+from proconsul.server.lifecycle import departure
+from proconsul.server.lifecycle.bootstrap import bootstrap_alone
+from proconsul.server.lifecycle.read_replica import ReadOffer, is_offering
+from proconsul.server.lifecycle.takeover import Takeover, pending_digest, raft_directory
 from proconsul.server.operator.recovery_requests import serve_recovery_requests
-from proconsul.server.read_replica import ReadOffer, is_offering
 from proconsul.server.standing import overview
-from proconsul.server.takeover import Takeover, pending_digest, raft_directory
-from proconsul.server.usage_metrics import measure_usage
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.timing import Saturation
 from proconsul.util.errors import ProconsulError

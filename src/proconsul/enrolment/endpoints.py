@@ -31,15 +31,15 @@ from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
-from proconsul.server.branch_obstacles import check_federation
 from proconsul.server.context import ServerContext
-from proconsul.server.reachability_rules import check_reachability
+from proconsul.server.sites.branch_obstacles import check_federation
+from proconsul.server.sites.reachability_rules import check_reachability
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.net.tls_config import TlsContexts
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 
 class _Endpoints:

@@ -38,7 +38,7 @@ from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways, sole_bare_address
 from proconsul.pki.pins import invitation_pins, pin_of
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import ExpiryClock
+from proconsul.server.timers.expiry import ExpiryClock
 
 log = logging.getLogger("proconsul.enrolment")
 

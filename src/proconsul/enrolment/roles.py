@@ -19,7 +19,7 @@ from proconsul.enrolment.sites import PROBLEM_CHARS_MAX
 from proconsul.enrolment.token_recovery.claims import authenticate
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import UNIX_S_MAX
+from proconsul.server.membership_record.validation import UNIX_S_MAX
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
 

@@ -24,7 +24,7 @@ from proconsul.util.printable import printable
 if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 LOOKUP_S = 3.0
 PROBLEM_CHARS_MAX = 500

@@ -46,7 +46,7 @@ from proconsul.enrolment.issuer import is_other_branch
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.machine_tokens import token_of
 from proconsul.server.context import ServerContext
-from proconsul.server.membership import RECHECK_S
+from proconsul.server.membership_record.local_copy import RECHECK_S
 from proconsul.state.table import POLICIES, TOKENS
 
 log = logging.getLogger("proconsul.enrolment")

@@ -34,15 +34,20 @@ from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
-from proconsul.server.change_queue import ChangeQueue
-from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
-from proconsul.server.groups import GroupNames
-from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of, rows_of_peer
-from proconsul.server.integrity_alerts import IntegrityAlerts
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.health.integrity_alerts import IntegrityAlerts
+from proconsul.server.health.stall import STALL_S
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.replication.source import Primary
-from proconsul.server.stall import STALL_S
-from proconsul.server.writers import Writers
+from proconsul.server.sites.groups import GroupNames
+from proconsul.server.writes.change_queue import ChangeQueue
+from proconsul.server.writes.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
+from proconsul.server.writes.in_flight import (
+    AWAITED_ONLY_WITH_ACLS,
+    WritesInFlight,
+    rows_of,
+    rows_of_peer,
+)
+from proconsul.server.writes.writers import Writers
 from proconsul.state import records
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -51,9 +56,9 @@ if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
     from proconsul.raft.node import RaftNode
     from proconsul.runtime.scope import TaskScope
+    from proconsul.server.capabilities.replicas import ReplicaTracker
     from proconsul.server.config import ServerConfig
-    from proconsul.server.readiness import Readiness
-    from proconsul.server.replicas import ReplicaTracker
+    from proconsul.server.health.readiness import Readiness
     from proconsul.state.store import Store
     from proconsul.telemetry.metrics import Metrics
 

@@ -19,7 +19,7 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.branch_view import translation_for
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.verification.verifier import Verifier
 from proconsul.server.verification.witness import Witness
 

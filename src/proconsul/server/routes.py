@@ -16,8 +16,8 @@ from proconsul.rpc.routing.outages import Outages
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.source import everyone
 from proconsul.server.context import ServerContext
+from proconsul.server.health.readiness import Readiness
 from proconsul.server.network import ServerNetwork
-from proconsul.server.readiness import Readiness
 
 
 class ServerRoutes:

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.agent.services.resumption import AGE_S_MAX, REPORT_GRACE_S
 from proconsul.mesh.envoy.resources import ENDPOINT, FILTER, LISTENER, ResourceSet
-from proconsul.server.restart_grace import GRACE_S
+from proconsul.server.leadership.restart_grace import GRACE_S
 from tests.sim.federation.layouts import server_and_client, starts_from
 from tests.support.simulation.envoy import Envoy
 from tests.support.simulation.federation import Federation

@@ -9,7 +9,7 @@ import pytest
 from proconsul.compat.releases import OUTDATED
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.enrolment import invitations
-from proconsul.server.replicas import ReplicaTracker
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from tests.sim.federation.layouts import client_in_secondary, starts_from
 from tests.support.simulation.federation import Federation
 

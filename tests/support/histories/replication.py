@@ -21,7 +21,7 @@ from proconsul.domain.log.batch import BATCHED_TYPES
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import MessageType
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from tests.support.histories.ledger import Ledger
 from tests.support.histories.unit_states import Rows, Unit, UnitState, differences
 from tests.support.simulation.kernel import current

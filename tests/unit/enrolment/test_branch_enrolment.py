@@ -28,7 +28,7 @@ from proconsul.enrolment.validation import checked_site
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.token_claims import sign_claim
 from proconsul.rpc import methods
-from proconsul.server.membership_validation import UNIX_S_MAX
+from proconsul.server.membership_record.validation import UNIX_S_MAX
 from tests.support.enrolment_support import GOSSIP_KEY, Cluster, applicant, started_primary
 
 cluster = pytest.fixture(started_primary, name="cluster")

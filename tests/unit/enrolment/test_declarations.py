@@ -39,7 +39,7 @@ from proconsul.host.services.restoring import request_for
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.agent_listings import sign_own_row
-from proconsul.server.membership_validation import well_formed
+from proconsul.server.membership_record.validation import well_formed
 
 SECRET = "0b5ecd2e-5ec2-4e75-8ec2-e75ec2e75ec2"
 WEB = Definition("web", "web", 80, "/health", (), sidecar_port=21000, token=SECRET)

@@ -35,7 +35,7 @@ from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.certificates import load_certificate
 from proconsul.rpc import methods
-from proconsul.server import departure
+from proconsul.server.lifecycle import departure
 from proconsul.server.operator import autopilot
 from proconsul.util.address import host_port
 from proconsul.util.refusal import Refusal

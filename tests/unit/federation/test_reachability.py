@@ -16,8 +16,8 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.enrolment.admission import admitting_roles
 from proconsul.federation.primary.relays import with_default_relay
-from proconsul.server.reachability_rules import check_roles
-from proconsul.server.takeover import raft_directory
+from proconsul.server.lifecycle.takeover import raft_directory
+from proconsul.server.sites.reachability_rules import check_roles
 from proconsul.util.errors import ConfigError
 
 

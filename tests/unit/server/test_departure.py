@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-from proconsul.server import departure
+from proconsul.server.lifecycle import departure
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.configs import runtime_config
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from proconsul.server.expiry import JUMP_S_MIN, PLAUSIBLE_FROM_NS, ExpiryClock
+from proconsul.server.timers.expiry import JUMP_S_MIN, PLAUSIBLE_FROM_NS, ExpiryClock
 
 pytestmark = pytest.mark.virtual_time
 

@@ -9,7 +9,7 @@ from proconsul.federation.status import collector as status
 from proconsul.federation.status.vantage import WanServer
 from proconsul.rpc.routing.outages import PROBED_MAX, Outages
 from proconsul.runtime.scope import TaskScope
-from proconsul.server.bootstrap import Bootstrapper
+from proconsul.server.lifecycle.bootstrap import Bootstrapper
 from tests.support.server_support import identity
 
 

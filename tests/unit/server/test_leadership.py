@@ -15,8 +15,8 @@ from proconsul.domain import errors
 from proconsul.domain.kv import types as kv
 from proconsul.raft.core.types import RaftError
 from proconsul.rpc import methods
-from proconsul.server import departure
-from proconsul.server import leader as leader_module
+from proconsul.server.leadership import leader as leader_module
+from proconsul.server.lifecycle import departure
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics

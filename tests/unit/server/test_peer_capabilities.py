@@ -14,7 +14,7 @@ import pytest
 from proconsul.compat.releases import BASELINE, THIS_BUILD
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.runtime import atomic_file
-from proconsul.server.peer_capabilities import FILE, PeerCapabilities
+from proconsul.server.capabilities.remembered import FILE, PeerCapabilities
 from proconsul.server.verification.verifier import VerifiedServer
 from tests.unit.server.test_replicas import CURRENT, server
 

@@ -21,7 +21,7 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.server.replicas import ReplicaTracker
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.state.fsm import Fsm

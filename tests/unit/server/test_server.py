@@ -21,8 +21,8 @@ from proconsul.gossip.targets import JoinError
 from proconsul.raft.core.membership import voters
 from proconsul.rpc import methods
 from proconsul.server import context
-from proconsul.server import leader as leader_module
 from proconsul.server.kv import leader as kv_leader
+from proconsul.server.leadership import leader as leader_module
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError

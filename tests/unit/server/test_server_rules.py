@@ -15,9 +15,9 @@ from proconsul.cluster.tags import client_tags, is_agent, lan_merge, wan_merge
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.server.bootstrap import first_configuration, may_bootstrap
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.tags import server_tags
+from proconsul.server.lifecycle.bootstrap import first_configuration, may_bootstrap
+from proconsul.server.peers.tags import server_tags
 from proconsul.wire.raft import Suffrage
 from tests.support.server_support import server_config
 

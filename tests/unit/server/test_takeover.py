@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.app.server import Server
-from proconsul.server import takeover
+from proconsul.server.lifecycle import takeover
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ConfigError
 from tests.support.server_support import running, server_config

@@ -13,7 +13,7 @@ from proconsul.app.server import Server
 from proconsul.domain.kv import types as kv
 from proconsul.rpc import methods
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.readiness import Readiness
+from proconsul.server.health.readiness import Readiness
 from proconsul.settings.raft import RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError

@@ -16,8 +16,8 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime.clients import client
-from proconsul.server.in_flight import WritesInFlight
-from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
+from proconsul.server.writes.in_flight import WritesInFlight
+from proconsul.server.writes.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
 from proconsul.telemetry.metrics import Metrics
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until

@@ -19,7 +19,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest
 from proconsul.rpc import methods
-from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
+from proconsul.server.writes.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
 from proconsul.settings.acl import AclSettings
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics

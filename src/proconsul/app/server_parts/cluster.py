@@ -9,12 +9,12 @@ from proconsul.app.server_parts.cycles import Cycles
 from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.server import lost_state
 from proconsul.server.acl.source import resolver
-from proconsul.server.bootstrap import Bootstrapper
-from proconsul.server.gossip import ServerGossip
-from proconsul.server.leader import LeaderRoutines, ServerLeadership
+from proconsul.server.leadership.leader import LeaderRoutines, ServerLeadership
+from proconsul.server.lifecycle.bootstrap import Bootstrapper
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.admission import QuorumGuard
 from proconsul.server.operator.status import RaftViews
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll

@@ -26,15 +26,15 @@ from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.fsm import RaftFsm
+from proconsul.server.health.readiness import Readiness
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.operator import peers_file
-from proconsul.server.readiness import Readiness
-from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.standing.disk import set_aside_if_marked
 from proconsul.server.standing.poll import ServerPoll
-from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port, parse_host_port
 from proconsul.util.errors import ConfigError

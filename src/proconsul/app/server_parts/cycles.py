@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.table import Method, RequestT, ResponseT
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.late import Late
 

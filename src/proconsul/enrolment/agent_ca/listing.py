@@ -23,7 +23,7 @@ from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_
 from proconsul.pki.agent_proofs import AgentCertificate, verify_request
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import well_formed
+from proconsul.server.membership_record.validation import well_formed
 
 log = logging.getLogger("proconsul.agent_ca")
 

@@ -35,7 +35,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.root_timer import RootTimer
+from proconsul.server.timers.root_timer import RootTimer
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 

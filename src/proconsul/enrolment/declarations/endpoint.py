@@ -10,7 +10,7 @@ from proconsul.domain.federation.branch_rows import fitting_declarations
 from proconsul.domain.federation.membership import Membership
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
-from proconsul.server.membership_validation import valid_declarations
+from proconsul.server.membership_record.validation import valid_declarations
 from proconsul.util.throttle import TokenBucket
 
 CHANGES_PER_S = 1 / 60

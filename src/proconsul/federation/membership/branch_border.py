@@ -15,7 +15,7 @@ from proconsul.domain.federation.membership_rows import Revocation, Revoked
 from proconsul.domain.federation.mesh_trust import BranchRoots
 from proconsul.domain.federation.tombstones import TombstoneBatch
 from proconsul.federation.membership.branch_authority import signed_updates
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.util.throttle import LogDeduplicator, TokenBucket
 
 log = logging.getLogger("proconsul.federation")

@@ -22,9 +22,9 @@ from proconsul.federation.primary.removal.exposures import confinement_exposures
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
-from proconsul.server.branch_obstacles import check_federation, local_obstacles
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
+from proconsul.server.sites.branch_obstacles import check_federation, local_obstacles
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal

@@ -10,7 +10,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.table import Call
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 
 VERSION_CHARS_MAX = 32
 _STATUSES = {MemberStatus.ALIVE: m.CONNECTED, MemberStatus.FAILED: m.UNREACHABLE}

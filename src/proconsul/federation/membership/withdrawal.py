@@ -19,7 +19,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.departure import hand_over
+from proconsul.server.lifecycle.departure import hand_over
 from proconsul.server.network import ServerNetwork
 from proconsul.util.refusal import Refusal
 from proconsul.wire.raft import Suffrage

@@ -13,8 +13,8 @@ from proconsul.domain.federation.topology import RELAYS_MAX, RelaysRequest, Rela
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
-from proconsul.server.reachability_rules import check_reachability
+from proconsul.server.peers.gossip import ServerGossip
+from proconsul.server.sites.reachability_rules import check_reachability
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.refusal import Refusal
 

@@ -29,10 +29,10 @@ from proconsul.federation.status.probed_route import DatacenterRow
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.replication.replicator import ReplicationStatus, Replicator
 from proconsul.server.standing.keeper import Standing
-from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import INTERVAL_S, Interval
 from proconsul.util.address import host_port
 from proconsul.util.clock import rfc3339

@@ -16,7 +16,7 @@ from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import Destination, Dialer
-from proconsul.server.listed_servers import NO_ADDRESS
+from proconsul.server.peers.listed_servers import NO_ADDRESS
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.util.address import host_port
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from proconsul.rpc.client.pool import ConnectionPool
     from proconsul.rpc.limits import ConnectionLimiter
     from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 log = logging.getLogger("proconsul.server")
 

@@ -20,8 +20,8 @@ from proconsul.domain.operator.standing import COPIED
 from proconsul.host.privileges import as_owner_of_raft
 from proconsul.raft.store import LOCK_FILE
 from proconsul.runtime import atomic_file, portable
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.standing import disk
-from proconsul.server.takeover import raft_directory
 from proconsul.util.command_errors import CommandError
 
 _CODE_CHARS = 20

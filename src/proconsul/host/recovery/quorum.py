@@ -23,9 +23,9 @@ from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime import atomic_file, regular_file
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.operator import peers_file
 from proconsul.server.standing.disk import SET_ASIDE
-from proconsul.server.takeover import raft_directory
 from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.printable import printable
 

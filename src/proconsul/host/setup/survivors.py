@@ -37,7 +37,7 @@ from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import HopError, Purpose
 from proconsul.rpc.table import Empty, Method, ResponseT
 from proconsul.runtime.scope import run_concurrently
-from proconsul.server.membership_validation import valid_declarations, valid_generations
+from proconsul.server.membership_record.validation import valid_declarations, valid_generations
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 

@@ -35,7 +35,7 @@ from proconsul.mesh.ca.vault_provider import VaultProvider
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
+from proconsul.server.timers.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")

@@ -19,7 +19,7 @@ from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.handover import roots_elsewhere
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.backoff import Backoff
-from proconsul.server.expiry import ExpiryClock
+from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")

@@ -36,8 +36,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
-from proconsul.server.root_timer import other_datacenters
+from proconsul.server.timers.expiry import PLAUSIBLE_FROM_NS, ExpiryClock
+from proconsul.server.timers.root_timer import other_datacenters
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")

@@ -21,7 +21,7 @@ from proconsul.pki.certificates import facts_of, utc
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.wall_clock import until_clock_jumps
 from proconsul.server.context import ServerContext
-from proconsul.server.root_timer import RootTimer
+from proconsul.server.timers.root_timer import RootTimer
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 from proconsul.util.validity import WARN_BEFORE

@@ -37,8 +37,8 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
-from proconsul.server.freed_addresses import PLACEHOLDER
 from proconsul.server.reads import RequestError
+from proconsul.server.writes.freed_addresses import PLACEHOLDER
 from proconsul.state.errors import StateError
 from proconsul.state.gateways import destination_of
 from proconsul.state.store import Store

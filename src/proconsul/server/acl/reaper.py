@@ -18,7 +18,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
-from proconsul.server.expiry import ExpiryClock
+from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.state.errors import StateError
 from proconsul.state.table import TOKENS
 from proconsul.util.errors import ProconsulError

@@ -20,7 +20,7 @@ from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLT
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
-from proconsul.server.stall import StallMonitor
+from proconsul.server.health.stall import StallMonitor
 from proconsul.settings.acl import AclSettings
 from proconsul.state.acl import Named
 from proconsul.state.store import Store

@@ -20,7 +20,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.catalog.held_coordinates import HeldCoordinates
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.state.coordinates import is_valid
 from proconsul.util.errors import ProconsulError

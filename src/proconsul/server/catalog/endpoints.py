@@ -33,7 +33,7 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
 from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.reads import RequestError, Scanner, count_query, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.checks import MisspelledCheckError

@@ -23,10 +23,10 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime import scheduler
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import APPLY_S, ServerContext
+from proconsul.server.health.readiness import Readiness
 from proconsul.server.integrity.quarantine import Quarantine
 from proconsul.server.integrity.scrub import scrub_snapshots
 from proconsul.server.network import ServerNetwork
-from proconsul.server.readiness import Readiness
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.digest import DIGEST_VERSION, Digests, digest

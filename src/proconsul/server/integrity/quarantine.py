@@ -7,8 +7,8 @@ import logging
 
 from proconsul.domain.operator.incidents import RUNBOOK, Incident
 from proconsul.raft.node import RaftNode
-from proconsul.server import departure
 from proconsul.server.context import ServerContext
+from proconsul.server.lifecycle import departure
 from proconsul.server.standing.keeper import Standing
 
 log = logging.getLogger("proconsul.server")

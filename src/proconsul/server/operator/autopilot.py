@@ -27,8 +27,8 @@ from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
 from proconsul.server.operator.status import RaftViews
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns

@@ -56,7 +56,7 @@ from proconsul.wire.raft import SNAPSHOT_VERSION
 if TYPE_CHECKING:
     from proconsul.raft.snapshot_archive import ArchiveMeta
     from proconsul.server.context import ServerContext
-    from proconsul.server.leader import ServerLeadership
+    from proconsul.server.leadership.leader import ServerLeadership
     from proconsul.server.routes import ServerRoutes
 
 log = logging.getLogger("proconsul.server.snapshot")

@@ -39,7 +39,7 @@ from proconsul.federation.membership.branch_authority import signed_updates
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import sign_listing, sign_own_row
-from proconsul.server.membership_validation import ROLES_BYTES_MAX, UNIX_S_MAX, well_formed
+from proconsul.server.membership_record.validation import ROLES_BYTES_MAX, UNIX_S_MAX, well_formed
 from tests.support.trust_values import (
     NOW_NS,
     POLICY,

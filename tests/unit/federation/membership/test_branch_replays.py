@@ -19,7 +19,7 @@ from proconsul.federation.membership.authority import proven_updates
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
-from proconsul.server import membership_validation
+from proconsul.server.membership_record import validation as membership_validation
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
     NOW_NS,

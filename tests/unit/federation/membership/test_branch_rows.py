@@ -43,7 +43,7 @@ from proconsul.federation.primary.authority import authorized_roles
 from proconsul.host.setup.survivors import Survivor, SurvivorRoute, distrust_branches
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import listed_by_branch, sign_listing, verify_signatures
-from proconsul.server.membership_validation import well_formed
+from proconsul.server.membership_record.validation import well_formed
 from proconsul.server.replication.fingerprint import Fingerprint
 from tests.support.trust_values import (
     NOW_NS,

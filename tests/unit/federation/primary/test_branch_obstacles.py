@@ -18,7 +18,7 @@ from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.membership.confinement import check_target
 from proconsul.gossip.core.serf import Member, MemberStatus
-from proconsul.server.branch_obstacles import check_federation
+from proconsul.server.sites.branch_obstacles import check_federation
 from tests.support.trust_values import machine, record
 
 MEMBERS = record(Datacenter("dc2"), Datacenter("dc3"))

@@ -36,7 +36,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.replication.replicator import RateLimits, Replicator
 from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics

@@ -72,7 +72,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.pki.anchors import bundle, local_bundle
 from proconsul.pki.ca import LeafSubject, holder_of, leaf_request, new_builder
 from proconsul.pki.certificates import facts_of, is_anchored, load_certificate, load_key, pem_of
-from proconsul.server.membership_validation import well_formed
+from proconsul.server.membership_record.validation import well_formed
 from proconsul.telemetry.metrics import Metrics
 from tests.support.authority_support import Datacenter, accepted
 from tests.support.listed_machines import leader_with

@@ -19,7 +19,7 @@ from proconsul.mesh.ca.handover import awaited_datacenters
 from proconsul.mesh.ca.primary import sign_with_root
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.server.expiry import ExpiryClock
+from proconsul.server.timers.expiry import ExpiryClock
 from tests.support.authority_support import Datacenter, accepted
 
 pytestmark = pytest.mark.deadline(20)

@@ -27,8 +27,8 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.reads import RequestError
-from proconsul.server.replicas import ReplicaTracker
 from proconsul.state.fsm import Fsm
 from tests.support.endpoint_support import authorizer_for
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm

@@ -24,8 +24,8 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy import rbac
 from proconsul.mesh.envoy.access import access_of, with_datacenters
 from proconsul.rpc import methods
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.grpc.messages import encode_update
-from proconsul.server.replicas import ReplicaTracker
 from proconsul.server.streaming.topics import Subject, Topic
 from tests.support import intention_model as model
 from tests.support.http_requests import make, send_request

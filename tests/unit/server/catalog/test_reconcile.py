@@ -13,7 +13,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
-from proconsul.server.tags import server_tags
+from proconsul.server.peers.tags import server_tags
 from proconsul.state.fsm import Fsm
 from proconsul.util.gocase import Spellings
 from tests.support.server_support import server_config

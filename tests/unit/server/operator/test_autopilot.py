@@ -17,11 +17,11 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.types import NotLeader
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods.operator import RaftStats
-from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
 from proconsul.server.operator import admission, autopilot
 from proconsul.server.operator.autopilot import Autopilot
-from proconsul.server.tags import server_tags
+from proconsul.server.peers import gossip
+from proconsul.server.peers.tags import server_tags
 from proconsul.settings.raft import DEFAULT_AUTOPILOT, RaftSection
 from proconsul.telemetry.metrics import Metrics
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage

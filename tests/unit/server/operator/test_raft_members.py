@@ -13,7 +13,7 @@ from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.operator.raft_members import RaftMembers
-from proconsul.server.tags import server_tags
+from proconsul.server.peers.tags import server_tags
 from proconsul.settings.raft import DEFAULT_AUTOPILOT
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.configs import changed

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.rpc.methods.operator import RaftStats
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.verification.verifier import VerifiedServer, Verifier
 from proconsul.util.errors import ProconsulError
 from tests.support.enrolment_support import Cluster, started_primary

@@ -18,7 +18,7 @@ from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.diagnosis import changes as c
 from proconsul.rpc import methods as m
-from proconsul.server.change_queue import PendingChange, RowVersions
+from proconsul.server.writes.change_queue import PendingChange, RowVersions
 from proconsul.util.printable import printable
 
 log = logging.getLogger("proconsul.federation")

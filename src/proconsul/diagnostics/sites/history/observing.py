@@ -28,8 +28,8 @@ from proconsul.enrolment.invitations import INVITATIONS
 from proconsul.rpc import methods as m
 from proconsul.rpc.routing.outcome import error_for_caller
 from proconsul.rpc.table import Call, Endpoint, Method
-from proconsul.server.change_queue import PendingChange, RowVersions, current_change
 from proconsul.server.context import ServerContext
+from proconsul.server.writes.change_queue import PendingChange, RowVersions, current_change
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 

@@ -35,7 +35,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from proconsul.federation.primary.exchange import RoleExchange
     from proconsul.federation.transport.sites import SiteRoster
     from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 log = logging.getLogger("proconsul.federation")
 

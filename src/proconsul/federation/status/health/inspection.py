@@ -32,12 +32,12 @@ from proconsul.mesh.edge.inspection.endpoints import edge_warnings
 from proconsul.pki.certificates import facts_of
 from proconsul.runtime.scope import gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.server.branch_obstacles import local_obstacles
 from proconsul.server.context import ServerContext
+from proconsul.server.health.stall import DISK_FULL, QUARANTINED
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.replication.replicator import Replicator
-from proconsul.server.stall import DISK_FULL, QUARANTINED
+from proconsul.server.sites.branch_obstacles import local_obstacles
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.address import host_port
 

@@ -18,7 +18,7 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc import methods
-from proconsul.server.membership import MembershipTracker
+from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.settings.acl import AclSettings
 from proconsul.state.store import Store
 from proconsul.util.address import host_port

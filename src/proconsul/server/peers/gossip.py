@@ -26,9 +26,9 @@ from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
-from proconsul.server.distant_sites import DistantSites
-from proconsul.server.listed_servers import ListedServers
-from proconsul.server.tags import server_tags
+from proconsul.server.peers.distant_sites import DistantSites
+from proconsul.server.peers.listed_servers import ListedServers
+from proconsul.server.peers.tags import server_tags
 from proconsul.server.verification.members import VerifiedMembers
 from proconsul.server.verification.verifier import VerifiedServer, Verifier
 from proconsul.util.errors import ProconsulError

@@ -10,7 +10,7 @@ import logging
 
 from proconsul.raft.node import RaftNode
 from proconsul.server.config import ServerConfig
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.routes import ServerRoutes
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Suffrage

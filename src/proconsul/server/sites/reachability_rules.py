@@ -31,7 +31,7 @@ from proconsul.util.refusal import Refusal
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 
 def check_reachability(

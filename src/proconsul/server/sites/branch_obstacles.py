@@ -22,7 +22,7 @@ from proconsul.util.refusal import Refusal
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
-    from proconsul.server.gossip import ServerGossip
+    from proconsul.server.peers.gossip import ServerGossip
 
 QUERY_S = 4.0
 NAMES_MAX = 8

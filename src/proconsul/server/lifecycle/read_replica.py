@@ -12,7 +12,7 @@ from proconsul.cluster.server_meta import READS_TAG, ServerMeta
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.membership import quorum, voters
 from proconsul.raft.node import RaftNode
-from proconsul.server.readiness import Readiness
+from proconsul.server.health.readiness import Readiness
 from proconsul.server.standing.poll import ServerPoll
 
 log = logging.getLogger("proconsul.server")

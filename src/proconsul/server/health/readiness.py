@@ -12,7 +12,7 @@ from proconsul.domain.errors import NotReadyForConsistentReadsError
 from proconsul.raft.core.types import NotLeader
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.wakeup import Signal
-from proconsul.server.stall import StallMonitor
+from proconsul.server.health.stall import StallMonitor
 
 VERIFY_S = 10.0
 

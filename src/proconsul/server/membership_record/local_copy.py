@@ -24,8 +24,8 @@ from proconsul.domain.federation.unrelated_branches import without_unknown_branc
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.wakeup import Signal
-from proconsul.server.membership_validation import well_formed
-from proconsul.server.stored_membership import StoredMembership
+from proconsul.server.membership_record.stored_rows import StoredMembership
+from proconsul.server.membership_record.validation import well_formed
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext

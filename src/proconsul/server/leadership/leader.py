@@ -17,9 +17,9 @@ from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import TaskScope
 from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
-from proconsul.server.members import MemberReconciler
-from proconsul.server.readiness import Readiness
+from proconsul.server.health.readiness import Readiness
+from proconsul.server.leadership.lan_reconciler import MemberReconciler
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError

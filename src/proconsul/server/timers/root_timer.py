@@ -9,7 +9,7 @@ from proconsul.domain.root_renewal import DateEvidence, RootLife, evidence_of, i
 from proconsul.rpc import methods
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
-from proconsul.server.expiry import ExpiryClock
+from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.util.errors import ProconsulError
 
 QUERY_S = 5.0

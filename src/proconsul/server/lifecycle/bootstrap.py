@@ -19,8 +19,8 @@ from proconsul.rpc.methods.operator import RaftStats
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.config import ServerConfig
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.standing.disk import JOIN_ONLY_FILE
-from proconsul.server.takeover import raft_directory
 from proconsul.util.address import host_port
 from proconsul.util.defaults import BOOTSTRAP_ONCE_FILE
 from proconsul.util.errors import ProconsulError

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from proconsul.rpc.table import Call
 from proconsul.runtime.clients import client
-from proconsul.server.in_flight import WritesInFlight
+from proconsul.server.writes.in_flight import WritesInFlight
 
 R = TypeVar("R")
 T = TypeVar("T")

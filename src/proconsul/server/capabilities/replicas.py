@@ -15,7 +15,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.entry import DELETE, UPSERT_WITH_STATUS_CAS
 from proconsul.domain.requirements import command_requirements, guarded_needs
 from proconsul.raft.node import RaftNode
-from proconsul.server.peer_capabilities import PeerCapabilities
+from proconsul.server.capabilities.remembered import PeerCapabilities
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
 from proconsul.state.store import Store

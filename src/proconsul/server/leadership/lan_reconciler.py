@@ -21,10 +21,10 @@ from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
-from proconsul.server.gossip import ServerGossip
+from proconsul.server.leadership.restart_grace import RestartGrace
 from proconsul.server.operator.admission import Replacements, admit
 from proconsul.server.operator.raft_members import RaftMembers
-from proconsul.server.restart_grace import RestartGrace
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError

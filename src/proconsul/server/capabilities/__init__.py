@@ -1,0 +1,1 @@
+"""Tracks what the servers of this datacenter can store."""

@@ -1,0 +1,1 @@
+"""How a server founds, joins and leaves its cluster."""

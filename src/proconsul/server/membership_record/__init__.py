@@ -1,0 +1,1 @@
+"""This server's copy of the federation's membership record."""

@@ -1,0 +1,1 @@
+"""Finds the other servers, by gossip or in the membership record."""

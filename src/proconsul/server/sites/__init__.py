@@ -1,0 +1,1 @@
+"""The rules for groups of datacenters, branches and outbound-only sites."""

@@ -1,0 +1,1 @@
+"""Decides when something has expired, although the clock may be wrong."""

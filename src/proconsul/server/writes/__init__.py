@@ -1,0 +1,1 @@
+"""Orders, limits and notes the writes that this server proposes."""
